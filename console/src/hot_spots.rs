@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rutile_catalog::meta;
-use rutile_catalog::model::InfoSchema;
 use rutile_client::Client;
 use rutile_health::checks::HOT_SPOT;
 use rutile_health::{Finding, Severity};
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::InfoSchema;
 use serde::Deserialize;
 
 use crate::keys::{self, KeyOwner};

@@ -1,7 +1,7 @@
 //! Decodes KV keys into the table, index and row that they belong to.
 
-use rutile_catalog::model::{HandleKind, InfoSchema, TableId};
 use rutile_proto::{codec, reserved};
+use rutile_schema::model::{HandleKind, InfoSchema, TableId};
 
 /// The object that a key belongs to. Variants are roughly in key order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

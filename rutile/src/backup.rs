@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, OptsBuilder};
+use rutile_base::signals::StopSignals;
+use rutile_parser::ast::quote_name as quoted;
+use rutile_transfer::output::counted;
+use rutile_transfer::remote::{RemoteServer, literal, read_secret};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{BackupArgs, BackupCommand, ExportArgs, ExportFormat, RestoreArgs, TransferArgs};
 use crate::config::PlaygroundConfig;
 use crate::error::{Error, Result};
 use crate::playground::Playground;
-use rutile_base::signals::StopSignals;
-use rutile_transfer::output::counted;
-use rutile_transfer::remote::{RemoteServer, literal, quoted, read_secret};
 
 /// Time limit for stopping the statement of an interrupted export.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_proto::codec;
 use rutile_proto::ids::RegionId;
+use rutile_schema::model::InfoSchema;
 
 use super::{PageQuery, PageRequest, table};
 use crate::servers::Servers;

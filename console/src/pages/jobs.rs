@@ -4,8 +4,8 @@ use maud::{Markup, html};
 use rutile_backup::task::BackupTask;
 use rutile_catalog::meta;
 use rutile_catalog::meta::task::BackgroundTask;
-use rutile_catalog::model::job::JobState;
 use rutile_error::Result;
+use rutile_schema::model::job::JobState;
 
 use super::{PageRequest, table};
 use crate::units;

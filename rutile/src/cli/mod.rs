@@ -7,9 +7,9 @@ use std::sync::LazyLock;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use rutile_base::units::ByteSize;
-use rutile_catalog::model::NameCase;
 use rutile_import::args::ImportArgs;
 use rutile_migrate::args::MigrateCommand;
+use rutile_parser::NameCase;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::release::Release;
 

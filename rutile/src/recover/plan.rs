@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_catalog::meta;
-use rutile_catalog::model::{CatalogChange, DatabaseId, TableId, TableKind};
 use rutile_kv::server::recover::{Loss, Plan, StoreReport};
 use rutile_pd::recover::{ID_MARGIN, MemberReport};
 use rutile_proto::ids::StoreId;
 use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::reserved::{ACCOUNTS, CATALOG};
+use rutile_schema::model::{CatalogChange, DatabaseId, TableId, TableKind};
 use serde::{Deserialize, Serialize};
 
 use super::summary::{self, TableName, loss_under};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use rutile_catalog::model::TableId;
 use rutile_kv::server::recover::{Loss, Plan, PlannedRange};
 use rutile_pd::recover::MemberReport;
 use rutile_proto::codec::prefix_next;
 use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::reserved::{ACCOUNTS, AUTO_IDS, CATALOG};
+use rutile_schema::model::TableId;
 
 use crate::ctl::keys::{show_bound, table_range};
 

@@ -13,11 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::segment::{Manifest, Segment, SpanBackup, SpanId};
 use rutile_catalog::meta;
-use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, NameCase, TableId, TableInfo, TableKind};
-use rutile_catalog::table::{index, row};
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
+use rutile_parser::NameCase;
 use rutile_parser::ast::BackupObjects;
+use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, TableId, TableInfo, TableKind};
+use rutile_schema::table::{index, row};
 
 /// The span ID of the catalog.
 pub const CATALOG: &str = "6d";

@@ -35,13 +35,13 @@ use super::{
 };
 use rutile_catalog::Catalog;
 use rutile_catalog::change_cursor::ChangeCursor;
-use rutile_catalog::model::{InfoSchema, TableId};
-use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::Priority;
 use rutile_executor::context::StatementContext;
 use rutile_parser::NameCase;
 use rutile_parser::ast::{Backup, BackupKind};
+use rutile_schema::model::{InfoSchema, TableId};
+use rutile_schema::table::row;
 
 pub const PENDING: &str = "pending";
 /// The directories of checkpoints.

@@ -29,14 +29,16 @@ use super::storage::BackupStorage;
 use super::target::{Renaming, RestoreTarget};
 use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc_ms};
 use rutile_catalog::meta::sequence::{self, Sequence};
-use rutile_catalog::model::{CatalogChange, NameCase, TableId};
-use rutile_catalog::table::row;
-use rutile_catalog::{Catalog, meta, statistics};
+use rutile_catalog::{Catalog, meta};
 use rutile_ddl::definition::create_table::check_table_name;
 use rutile_ddl::{copy, logging};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_parser::NameCase;
 use rutile_parser::ast::{Backup, BackupObjects, ObjectName};
+use rutile_schema::model::TableDelta;
+use rutile_schema::model::{CatalogChange, TableId};
+use rutile_schema::table::row;
 
 /// Smaller blocks are written by transactions instead of being ingested.
 pub const FILE_BYTES_MIN: u64 = 32 << 10;
@@ -423,7 +425,7 @@ impl Restorer<'_> {
         &self,
         target: &RestoreTarget,
         checksum_segment: Option<Segment>,
-    ) -> Result<(u64, Vec<statistics::TableDelta>)> {
+    ) -> Result<(u64, Vec<TableDelta>)> {
         let expected = match checksum_segment {
             Some(segment) => segment.manifest(&self.storage).await?,
             None => BTreeMap::new(),
@@ -443,7 +445,7 @@ impl Restorer<'_> {
                 }
                 total += sum;
                 if range == row::row_range(row::table_of_key(&range.start)) {
-                    counts.push(statistics::TableDelta {
+                    counts.push(TableDelta {
                         table: table.new.id,
                         rows: sum.pairs as i64,
                         modified: sum.pairs,

@@ -5,19 +5,16 @@ use std::sync::Arc;
 
 use super::definitions::BackupScope;
 use rutile_auth::AccountSet;
-use rutile_catalog::model::event::EventStatus;
-use rutile_catalog::model::program::{ProgramDetail, StoredProgram};
-use rutile_catalog::model::{
-    CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, NameCase, TableId, TableInfo,
-};
 use rutile_catalog::service::IdAllocator;
 use rutile_ddl::redirect::{self, Redirection};
 use rutile_ddl::{copy, public_definition, trigger};
 use rutile_error::{Error, Result};
-use rutile_parser::ParseOptions;
-use rutile_parser::ast::quote_name;
+use rutile_parser::ast::{EventStatus, quote_name};
 use rutile_parser::lexer::Tok;
 use rutile_parser::text::editor::TokenEditor;
+use rutile_parser::{NameCase, ParseOptions};
+use rutile_schema::model::program::{ProgramDetail, StoredProgram};
+use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
 
 /// The new name of the single restored database and, optionally, of its single table.
 pub struct Renaming {

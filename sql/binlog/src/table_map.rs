@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, MysqlType};
+use rutile_schema::model::{ColumnInfo, TableInfo};
 
 use crate::encoding::{put_bitmap, put_le, put_packed, put_packed_bytes, put_short};
 use crate::value::ColumnFormat;

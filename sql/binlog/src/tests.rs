@@ -5,14 +5,14 @@ use std::sync::Arc;
 use mysql_common::binlog::BinlogFile;
 use mysql_common::binlog::consts::BinlogVersion;
 use mysql_common::binlog::events::EventData;
-use rutile_catalog::model::{
-    ColumnId, ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, SchemaState, TableId, TableInfo,
-    TableKind,
-};
-use rutile_catalog::system_schema;
 use rutile_expr::types::gtid::GtidSet;
 use rutile_expr::types::json::{self, Json};
 use rutile_expr::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType as T, Time};
+use rutile_schema::model::{
+    ColumnId, ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, SchemaState, TableId, TableInfo,
+    TableKind,
+};
+use rutile_schema::system_schema;
 
 use crate::{Event, EventWriter, Gtid, Query, RowChange, TableMap, dump, events, kind};
 
@@ -42,7 +42,7 @@ fn table(name: &str, names: &str, types: Vec<FieldType>, key: &[(usize, Option<u
     let primary = IndexInfo {
         id: IndexId(1),
         name: "PRIMARY".into(),
-        kind: rutile_catalog::model::IndexKind::BTree,
+        kind: rutile_schema::model::IndexKind::BTree,
         columns: parts.collect(),
         unique: true,
         primary: true,

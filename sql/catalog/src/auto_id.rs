@@ -20,9 +20,9 @@ use tokio::sync::Mutex;
 use crate::Catalog;
 use crate::auto_increment::{CounterId, Demand, Series, try_commit};
 use crate::meta::sequence::{Sequence, decode_bound, encode_bound, key};
-use crate::model::{AUTO_ID_CACHE, ColumnInfo, TableId, TableInfo};
-use crate::table::{Handle, index};
 use rutile_error::{Error, Result};
+use rutile_schema::model::{AUTO_ID_CACHE, ColumnInfo, TableId, TableInfo};
+use rutile_schema::table::{Handle, index};
 
 /// Size of the first range of row ids. Each further range is twice as large, up to `ROW_IDS_MAX`.
 const ROW_IDS_MIN: u64 = 16;

@@ -3,9 +3,9 @@
 use rutile_client::{Client, ScanOptions, Snapshot};
 use rutile_proto::key::KeyRange;
 
-use crate::model::{HandleKind, TableInfo};
-use crate::table::{index, row};
 use rutile_error::Result;
+use rutile_schema::model::{HandleKind, TableInfo};
+use rutile_schema::table::{index, row};
 
 /// Number of keys sampled. Counts up to this value are exact.
 pub const SAMPLE_ROWS: usize = 1000;

@@ -12,10 +12,10 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 
 use super::meta::{self, Deletion, DroppedTable, Meta};
-use super::model::TableId;
 use crate::service::Catalog;
-use crate::table::row;
 use rutile_error::Result;
+use rutile_schema::model::TableId;
+use rutile_schema::table::row;
 
 /// Maximum number of ranges destroyed concurrently. Concurrent ranges share the cost of syncing.
 const RANGES_MAX: usize = 64;

@@ -16,8 +16,8 @@ use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::TimeZone;
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::{InfoSchema, TableInfo};
 
-use crate::model::{InfoSchema, TableInfo};
 use crate::{Catalog, gc, meta};
 
 /// The data and definitions of a past time. Garbage collection retains them while a clone of this value exists.

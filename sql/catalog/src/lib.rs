@@ -1,4 +1,4 @@
-//! The catalog: the persistent form of the [`model`], and each server's versioned snapshot of it.
+//! The catalog: the persistent form of the [`model`](rutile_schema::model), and each server's versioned snapshot of it.
 //!
 //! This crate also holds schema leases and metadata locks, collects optimizer statistics, and maintains vector
 //! indexes.
@@ -23,8 +23,6 @@ pub mod short_uuid;
 pub mod statistics;
 pub mod temporary;
 pub mod vector_index;
-
-pub use rutile_schema::{model, system_schema, table, types};
 
 pub use self::service::Catalog;
 pub use self::service::job_counters::JobTotals;

@@ -13,9 +13,9 @@ use rutile_proto::ids::Timestamp;
 use crate::estimate::{self, Detail};
 use crate::meta::recycle_bin::{BinEntry, BinObject, Operation, entries, objects};
 use crate::meta::{self, Deletion, DroppedTable, Meta};
-use crate::model::{HandleKind, TableId, TableInfo};
-use crate::table::row;
 use rutile_error::Result;
+use rutile_schema::model::{HandleKind, TableId, TableInfo};
+use rutile_schema::table::row;
 
 /// Maximum number of retries of a transaction after write conflicts.
 const RETRIES_MAX: u32 = 10;

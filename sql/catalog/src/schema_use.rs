@@ -11,12 +11,11 @@ use std::sync::{Arc, Weak};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-
-use super::model::{
+use rutile_schema::model::{
     CatalogChange, IndexId, IndexInfo, InfoSchema, PartitionInfo, SchemaState, TableAccess, TableChange,
     TableId, TableInfo, TableKey, TableKind,
 };
+use serde::{Deserialize, Serialize};
 
 /// Version counter for private snapshots. Versions are negative, so plans built on them are never reused
 /// elsewhere.

@@ -15,9 +15,9 @@ use rutile_base::{MemoryBudget, MemoryTracker, Reservation};
 use rutile_client::{Client, PrivateKeys};
 use rutile_proto::ids::ClusterId;
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::{DatabaseInfo, InfoSchema, TableId, TableInfo};
 
 use super::meta::DroppedTable;
-use super::model::{DatabaseInfo, InfoSchema, TableId, TableInfo};
 use crate::auto_id;
 use crate::schema_use::private_version;
 

@@ -6,17 +6,18 @@ use std::sync::Arc;
 
 use rutile_auth::{AccountName, Privileges};
 use rutile_catalog::Catalog;
-use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet};
-use rutile_catalog::model::{
-    CatalogChange, DatabaseId, ForeignKeyInfo, InfoSchema, NameCase, StoredProgram, TableInfo, collated_name,
-};
-use rutile_catalog::table::foreign_key::ParentKey;
+use rutile_catalog::metadata_lock::LockSet;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::IDENT_LENGTH_MAX;
 use rutile_parser::ast::Statement;
+use rutile_parser::{IDENT_LENGTH_MAX, NameCase};
 use rutile_planner::binder;
 use rutile_planner::context::BindContext;
+use rutile_schema::model::lock::{LockMode, LockRequest};
+use rutile_schema::model::{
+    CatalogChange, DatabaseId, ForeignKeyInfo, InfoSchema, StoredProgram, TableInfo, collated_name,
+};
+use rutile_schema::table::foreign_key::ParentKey;
 
 use super::definition::foreign_key::{self, ForeignKeyContext};
 use super::definition::ttl;

@@ -9,17 +9,17 @@ use futures::future::BoxFuture;
 use rutile_expr::SqlMode;
 use rutile_expr::types::field_type::Family;
 
-use rutile_catalog::metadata_lock::{LockKey, LockMode};
-use rutile_catalog::model::{
-    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseInfo, TableAccess, TableChange, TableId,
-    TableInfo,
-};
 use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::{Catalog, publishing_changes};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::CreateTable;
 use rutile_planner::plan::OutputColumn;
+use rutile_schema::model::lock::{LockKey, LockMode};
+use rutile_schema::model::{
+    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseInfo, TableAccess, TableChange, TableId,
+    TableInfo,
+};
 
 use super::definition::foreign_key::{self, ForeignKeyContext};
 use super::definition::{create_table, partition};

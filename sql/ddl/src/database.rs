@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::types::Collation;
 use rutile_parser::ast::{AlterDatabase, CreateDatabase, DatabaseOptions, DropDatabase};
+use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId};
+use rutile_schema::types;
 
 use super::definition::{create_table, foreign_key};
-use super::{access_denied, job, program, types, writable_database};
+use super::{access_denied, job, program, writable_database};
 
 fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
     // The session has checked that the cluster is encrypted if the option asks for that.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
-use rutile_catalog::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables;
 use rutile_parser::ast::{DropTable, ObjectName};
+use rutile_schema::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 
 use super::definition::foreign_key;
 use super::{ResolvedTable, access_denied, database_name, find_table, job, locks, mysql_tables, temporary};

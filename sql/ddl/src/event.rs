@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use rutile_catalog::Catalog;
-use rutile_catalog::model::event::{EventInfo, EventStatus, Schedule};
-use rutile_catalog::model::program::ProgramDetail;
-use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, ProgramKey, ProgramKind, StoredProgram};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::func::time::unit::Interval;
 use rutile_expr::types::time::zone::UNIX_SECONDS_MAX;
 use rutile_expr::{Collation, Datum, Expr, FieldType, registry};
-use rutile_parser::ast::{self, AlterEvent, CreateEvent, EventSchedule, IntervalUnit, ObjectName};
+use rutile_parser::ast::{
+    self, AlterEvent, CreateEvent, EventSchedule, EventStatus, IntervalUnit, ObjectName, ProgramKind,
+};
 use rutile_planner::binder::bind_constant;
+use rutile_schema::model::event::{EventInfo, Schedule};
+use rutile_schema::model::program::ProgramDetail;
+use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, ProgramKey, StoredProgram};
 
 use super::program::{check_may_change, check_name, check_variable_types, new_program};
 use super::{database_name, logging, writable_database};

@@ -32,7 +32,6 @@ mod tests;
 pub mod trigger;
 mod view;
 pub use self::alter::columns::public_definition;
-pub use rutile_catalog::types;
 pub use view::{definer as view_definer, refresh as refresh_views};
 
 use std::sync::Arc;
@@ -41,12 +40,12 @@ use self::alter::columns;
 use self::definition::foreign_key::ForeignKeyContext;
 use self::definition::{check, create_table, foreign_key, partition, table_options, ttl};
 use futures::future::BoxFuture;
-use rutile_catalog::model::{DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::regions;
 use rutile_parser::ast::{CreateTable, ObjectName, ProgramKind, Statement};
+use rutile_schema::model::{DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
 
 /// A table and its database.
 type ResolvedTable = (DatabaseId, Arc<TableInfo>);

@@ -4,15 +4,17 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use rutile_catalog::metadata_lock::{LockKey, LockMode, LockRequest, LockSet, LockWait, Precedence};
-use rutile_catalog::model::{ColumnInfo, InfoSchema, NameCase, ProgramKind, TableInfo, TableKind};
+use rutile_catalog::metadata_lock::{LockSet, LockWait, Precedence};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_parser::NameCase;
 use rutile_parser::ast::{
-    BackupAction, ColumnOption, CreateTable, DroppedName, MaintenanceOp, ObjectName, RecycleBin, Statement,
-    TableConstraint, ViewAction,
+    BackupAction, ColumnOption, CreateTable, DroppedName, MaintenanceOp, ObjectName, ProgramKind, RecycleBin,
+    Statement, TableConstraint, ViewAction,
 };
+use rutile_schema::model::lock::{LockKey, LockMode, LockRequest};
+use rutile_schema::model::{ColumnInfo, InfoSchema, TableInfo, TableKind};
 use tokio::time::{Instant, timeout_at};
 
 use super::{mysql_tables, trigger};

@@ -6,10 +6,11 @@
 use std::sync::Arc;
 
 use rutile_auth::Privileges;
-use rutile_catalog::model::{NameCase, TableInfo, TableKind, engine};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_parser::NameCase;
 use rutile_parser::ast::{CreateTable, ObjectName, Statement, TableLockType, TableOption};
+use rutile_schema::model::{TableInfo, TableKind, engine};
 
 pub const DATABASE: &str = "mysql";
 

@@ -3,19 +3,18 @@
 use std::sync::Arc;
 
 use rutile_auth::{AccountName, AccountSet, Privileges};
-use rutile_catalog::model::program::{DataAccess, ParameterInfo, ProgramDetail, RoutineInfo};
-use rutile_catalog::model::{
-    CatalogChange, DatabaseInfo, InfoSchema, ProgramKey, ProgramKind, StoredProgram,
-};
 use rutile_catalog::service::{Catalog, now_ms};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
-    AccountRef, Characteristics, CreateRoutine, DataType, Function, Instruction, ObjectName, Operation,
-    Parameter, Program, SetItem, Statement, VariableKind,
+    AccountRef, Characteristics, CreateRoutine, DataAccess, DataType, Function, Instruction, ObjectName,
+    Operation, Parameter, Program, ProgramKind, SetItem, Statement, VariableKind,
 };
+use rutile_schema::model::program::{ParameterInfo, ProgramDetail, RoutineInfo};
+use rutile_schema::model::{CatalogChange, DatabaseInfo, InfoSchema, ProgramKey, StoredProgram};
+use rutile_schema::types;
 
-use super::{database_name, job, types, view, writable_database};
+use super::{database_name, job, view, writable_database};
 
 const NAME_CHARS_MAX: usize = 64;
 const COMMENT_CHARS_MAX: usize = 65_535;

@@ -9,18 +9,17 @@ use std::sync::Arc;
 use rutile_auth::Privileges;
 use rutile_catalog::meta::recycle_bin::{self as stored, BinEntry, BinObject, Operation};
 use rutile_catalog::metadata_lock::LockSet;
-use rutile_catalog::model::event::EventStatus;
-use rutile_catalog::model::program::ProgramDetail;
-use rutile_catalog::model::{
-    CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, ProgramKind, StoredProgram, TableId, TableInfo,
-};
 use rutile_catalog::recycle_bin::{self, Limits};
 use rutile_catalog::{Catalog, auto_id};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::ast::{DroppedName, DroppedObject, ObjectName, RecycleBin};
+use rutile_parser::ast::{DroppedName, DroppedObject, EventStatus, ObjectName, ProgramKind, RecycleBin};
 use rutile_planner::context::VariableScope;
 use rutile_planner::plan::privileges::check_present_names;
+use rutile_schema::model::program::ProgramDetail;
+use rutile_schema::model::{
+    CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, StoredProgram, TableId, TableInfo,
+};
 
 use super::alter::columns;
 use super::definition::create_table;

@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rutile_catalog::metadata_lock::LockMode;
-use rutile_catalog::model::implied_locks::RowChanges;
-use rutile_catalog::model::{InfoSchema, StoredProgram, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{BodyKind, ObjectName, ObjectReference, Statement, quote_name};
 use rutile_parser::lexer::Tok;
 use rutile_parser::text::editor::TokenEditor;
 use rutile_parser::{DatabaseName, ParseOptions, database_names};
+use rutile_schema::model::implied_locks::RowChanges;
+use rutile_schema::model::lock::LockMode;
+use rutile_schema::model::{InfoSchema, StoredProgram, TableInfo};
 
 /// The copy of the database `from` under the name `to`.
 #[derive(Clone, Copy)]
@@ -203,8 +203,9 @@ fn warning(kind: &'static str, database: &str, name: &str, exits: Result<BTreeSe
 
 #[cfg(test)]
 mod tests {
-    use rutile_catalog::model::program::{DataAccess, ProgramDetail, RoutineInfo};
     use rutile_expr::types::Collation;
+    use rutile_parser::ast::DataAccess;
+    use rutile_schema::model::program::{ProgramDetail, RoutineInfo};
 
     use super::*;
 

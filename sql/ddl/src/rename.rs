@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::ObjectName;
+use rutile_schema::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 
 use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{check, create_table, foreign_key, ttl};

@@ -2,12 +2,12 @@
 
 use std::ops::RangeInclusive;
 
-use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo, TableKey};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::types::geometry::{SpatialSystems, Srs, SrsDefinition, sql_error};
 use rutile_parser::ast::{SrsAction, SrsStatement};
+use rutile_schema::model::{CatalogChange, InfoSchema, TableInfo, TableKey};
 
 use super::logging;
 

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use rutile_catalog::auto_id;
-use rutile_catalog::model::{ColumnInfo, TableId, TableInfo};
 use rutile_catalog::service::now_ms;
 use rutile_catalog::temporary::TemporaryTable;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{AlterAction, CreateTable, ObjectName, TableConstraint};
+use rutile_schema::model::job::DdlAlgorithm;
+use rutile_schema::model::{ColumnInfo, TableId, TableInfo};
 
-use super::alter::algorithm::DdlAlgorithm;
 use super::alter::{algorithm, auto_increment, columns};
 use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{create_table, index_kind, partition};

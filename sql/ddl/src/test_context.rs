@@ -24,10 +24,6 @@ use tokio_util::sync::CancellationToken;
 
 use rutile_auth::AccountName;
 use rutile_auth::SecurityContext;
-use rutile_catalog::model::DatabaseId;
-use rutile_catalog::model::DatabaseInfo;
-use rutile_catalog::model::InfoSchema;
-use rutile_catalog::model::TableInfo;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::Error;
 use rutile_error::Result;
@@ -37,6 +33,7 @@ use rutile_executor::context::StatementContext;
 use rutile_executor::context::StatementTxn;
 use rutile_planner::context::Environment;
 use rutile_planner::context::VariableScope;
+use rutile_schema::model::{DatabaseId, DatabaseInfo, InfoSchema, TableInfo};
 
 struct NoCluster;
 

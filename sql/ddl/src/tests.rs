@@ -10,11 +10,11 @@ use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{comment, create_table};
 use crate::test_context;
 use rutile_catalog::display::show_create;
-use rutile_catalog::model::TableInfo;
 use rutile_error::Result;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_one;
+use rutile_schema::model::TableInfo;
 
 fn build(sql: &str) -> Result<TableInfo> {
     match parse_one(sql.as_bytes(), ParseOptions::default())?.statement {

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use rutile_auth::Privileges;
-use rutile_catalog::model::program::{ProgramDetail, TriggerInfo};
-use rutile_catalog::model::{
-    CatalogChange, DatabaseId, InfoSchema, NameHash, StoredProgram, TableInfo, TableKey, TableKind,
-    collated_name,
-};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTrigger, ObjectName, VariableKind};
+use rutile_schema::model::program::{ProgramDetail, TriggerInfo};
+use rutile_schema::model::{
+    CatalogChange, DatabaseId, InfoSchema, NameHash, StoredProgram, TableInfo, TableKey, TableKind,
+    collated_name,
+};
 
 use super::{database_name, find_table, job, program};
 

@@ -9,22 +9,22 @@ use rutile_expr::types::Collation;
 
 use rutile_auth::AccountName;
 use rutile_base::checkpoint::checkpoint;
-use rutile_catalog::metadata_lock::{LockMode, LockRequest};
-use rutile_catalog::model::implied_locks::RowChanges;
-use rutile_catalog::model::{
-    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, Columns, DatabaseId, InfoSchema, NameHash,
-    TableEntry, TableId, TableInfo, TableKey, TableKind, ViewAlgorithm, ViewInfo, folded_name,
-};
 use rutile_catalog::service::{Catalog, now_ms};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     CreateView, DropTable, Expr, Ident, ObjectName, ObjectReference, Query, Select, SelectItem, SetExpr,
-    Statement, TableFactor, TableRef, ViewAction,
+    Statement, TableFactor, TableRef, ViewAction, ViewAlgorithm,
 };
 use rutile_planner::binder;
 use rutile_planner::binder::ViewQuery;
 use rutile_planner::plan::schema::OutputColumn;
+use rutile_schema::model::implied_locks::RowChanges;
+use rutile_schema::model::lock::{LockMode, LockRequest};
+use rutile_schema::model::{
+    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, Columns, DatabaseId, InfoSchema, NameHash,
+    TableEntry, TableId, TableInfo, TableKey, TableKind, ViewInfo, folded_name,
+};
 
 use super::definition::{create_table, expression};
 use super::drop::report_missing;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use rutile_backup::StoragePolicy;
 use rutile_base::units::{ByteSize, ReadableDuration};
-use rutile_catalog::model::NameCase;
+use rutile_parser::NameCase;
 use serde::{Deserialize, Serialize};
 
 /// The default port of the console and HTTP status. It must be on no browser's list of blocked ports.

@@ -10,7 +10,7 @@
 //! 5. `rutile_planner::optimizer` uses statistics to choose access paths and joins, and builds a physical
 //!    plan.
 //! 6. `rutile_executor` runs the plan on Arrow record batches, reading and writing through
-//!    `rutile_catalog::table` and the transaction.
+//!    `rutile_schema::table` and the transaction.
 //! 7. `rutile_ddl` executes schema changes on the catalog (`rutile_catalog`), and `show` executes SHOW statements.
 //! 8. `rutile_server` encodes the result batches directly into the connection's output buffer.
 //!

@@ -14,17 +14,17 @@ use parking_lot::Mutex;
 use rutile_base::clock;
 use rutile_base::redact::UserData;
 use rutile_catalog::meta::replica::{Fence, Progress, Record};
-use rutile_catalog::model::replica::{
-    BinlogPosition, Checkpoint, Hold, ReplicaJob, ReplicaReport, ReplicaState, ReplicaStatus, StatementId,
-};
-use rutile_catalog::model::variables::StoredVariables;
-use rutile_catalog::model::{CatalogChange, InfoSchema};
 use rutile_catalog::{Catalog, ClusterTask};
 use rutile_client::Snapshot;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
 use rutile_replication::host::{Attempt, Failure, HostFuture, ReplicaHost};
+use rutile_schema::model::replica::{
+    BinlogPosition, Checkpoint, Hold, ReplicaJob, ReplicaReport, ReplicaState, ReplicaStatus, StatementId,
+};
+use rutile_schema::model::variables::StoredVariables;
+use rutile_schema::model::{CatalogChange, InfoSchema};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 

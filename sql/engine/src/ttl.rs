@@ -13,7 +13,6 @@ use rutile_base::redact::UserData;
 use rutile_base::{background, clock};
 use rutile_catalog::ClusterTask;
 use rutile_catalog::meta::ttl_jobs::{self, TtlJob};
-use rutile_catalog::model::{InfoSchema, TableId, TableInfo, TableKey, TtlInfo};
 use rutile_catalog::service::now_ms;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -21,6 +20,7 @@ use rutile_executor::dml::expire::{self, ExpiredKeys};
 use rutile_expr::TimeZone;
 use rutile_parser::ast::quote_name;
 use rutile_planner::plan::dml::ExpiredRows;
+use rutile_schema::model::{InfoSchema, TableId, TableInfo, TableKey, TtlInfo};
 use tokio_util::task::TaskTracker;
 
 use crate::instance::Instance;
@@ -243,7 +243,7 @@ async fn rest(worked: Duration, at_least: Duration) {
 
 #[cfg(test)]
 mod tests {
-    use rutile_catalog::model::ColumnId;
+    use rutile_schema::model::ColumnId;
 
     use super::*;
 

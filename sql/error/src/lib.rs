@@ -276,7 +276,7 @@ errors! {
     GeneratedRefersToAutoIncrement { column: String } => 3109u16, "HY000", "Generated column '{column}' cannot refer to auto-increment column.";
     KeyPartNeedsColumn { column: String } => 3837u16, "HY000", "Column '{column}' has a functional index dependency and cannot be dropped or renamed.";
     CheckViolated { name: String } => 3819u16, "HY000", "Check constraint '{name}' is violated.";
-    // Foreign keys. `key` is the constraint as formatted by `rutile_catalog::table::foreign_key::clause`.
+    // Foreign keys. `key` is the constraint as formatted by `rutile_schema::table::foreign_key::clause`.
     CannotAddForeignKey => 1215u16, "HY000", "Cannot add foreign key constraint";
     WrongFkOptionForGeneratedColumn { clause: String } => 3104u16, "HY000", "Cannot define foreign key with {clause} clause on a generated column.";
     ForeignKeyUsesVirtual { name: String, column: String } => 3733u16, "HY000", "Foreign key '{name}' uses virtual column '{column}' which is not supported.";

@@ -9,15 +9,16 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::context::StatementContext;
 use bytes::Bytes;
-use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::table::index::{self, IndexEntry};
-use rutile_catalog::table::{index_kind, row};
 use rutile_client::{Snapshot, Transaction};
 use rutile_error::Result;
 use rutile_planner::plan::Plan;
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::index::{self, IndexEntry};
+use rutile_schema::table::{index_kind, row};
+
+use crate::context::StatementContext;
 
 /// Maximum number of written keys that are reconciled at once.
 const BATCH_KEYS_MAX: usize = 1024;

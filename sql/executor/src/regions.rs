@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_catalog::auto_id;
-use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
-use rutile_catalog::table::{index, row};
 use rutile_client::Client;
 use rutile_client::pd_client::RegionAndLeader;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AccountLimit, RegionScope};
 use rutile_proto::key::{KeyRange, txn_pd_key};
+use rutile_schema::model::{IndexInfo, TableInfo, TableKind};
+use rutile_schema::table::{index, row};
 
 use crate::context::StatementContext;
 

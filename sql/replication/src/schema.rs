@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use rutile_parser::ast::quote_name as quoted;
 use rutile_transfer::error::Result;
 use rutile_transfer::load::TableName;
-use rutile_transfer::remote::quoted;
 
 use super::scope::{Scope, is_one_of};
 

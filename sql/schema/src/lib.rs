@@ -1,7 +1,7 @@
 //! The definitions of databases, tables and stored programs, the encoding of rows and index entries, and the
 //! statistics from which the optimizer estimates.
 //!
-//! Nothing here does I/O. `rutile-catalog` stores and loads these values, and re-exports the modules.
+//! Nothing here does I/O. `rutile-catalog` stores and loads these values.
 
 pub mod model;
 pub mod statistics;

@@ -16,17 +16,17 @@
 use std::sync::{Arc, LazyLock};
 
 use rutile_expr::types::{Collation, FieldType, MysqlType};
+use rutile_parser::NameCase;
+use rutile_parser::ast::ViewAlgorithm;
 
 use super::model::ColumnDefault;
 use super::model::ColumnId;
 use super::model::ColumnInfo;
 use super::model::DatabaseId;
 use super::model::DatabaseInfo;
-use super::model::NameCase;
 use super::model::TableId;
 use super::model::TableInfo;
 use super::model::TableKind;
-use super::model::ViewAlgorithm;
 use super::model::ViewInfo;
 
 /// The collation of text columns in system tables, unless their definition or [`name_collation`] names another.

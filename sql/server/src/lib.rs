@@ -30,12 +30,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use auth::AuthState;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rutile_base::{MemoryTracker, cpu, supervisor};
 use rutile_catalog::Catalog;
-use rutile_catalog::model::NameCase;
 use rutile_catalog::peers::Peers;
 use rutile_catalog::statistics::worker::StatsWorker;
 use rutile_client::Client;
@@ -49,11 +47,14 @@ use rutile_engine::instance::{Instance, VERSION, gc_report};
 use rutile_engine::replica;
 use rutile_engine::session::serve_explain_requests;
 use rutile_engine::variables::value_by_name;
+use rutile_parser::NameCase;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
+
+use auth::AuthState;
 
 /// Time for killed connections to roll back.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);

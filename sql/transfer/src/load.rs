@@ -8,13 +8,14 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use parking_lot::Mutex;
 use rutile_expr::types::geometry::GeometryType;
+use rutile_parser::ast::quote_name as quoted;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::encoding::ColumnEncoding;
 use crate::error::{Error, Result};
 use crate::file::SourceLocation;
-use crate::remote::{RemoteServer, client_error, quoted};
+use crate::remote::{RemoteServer, client_error};
 
 /// Size of the chunks that are sent to the server.
 pub const CHUNK_BYTES: usize = 1 << 20;

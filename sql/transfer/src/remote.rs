@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use mysql_async::{Conn, Opts, OptsBuilder, SslOpts, Value};
 use rutile_net::tls::{AUTHORITY_FILE, certs_dir};
-pub use rutile_parser::ast::quote_name as quoted;
 
 use crate::error::{Error, Result};
 

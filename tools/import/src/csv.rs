@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use rutile_parser::ast::quote_name as quoted;
 use rutile_transfer::encoding::ColumnEncoding;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::file::{self, SourceLocation};
 use rutile_transfer::load::{CHUNK_BYTES, TableLoad, TableName, column_encodings, disable_triggers};
 use rutile_transfer::progress::ImportProgress;
-use rutile_transfer::remote::{client_error, quoted};
+use rutile_transfer::remote::client_error;
 
 use super::Import;
 use crate::args::ImportArgs;

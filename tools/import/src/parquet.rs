@@ -10,11 +10,12 @@ use arrow::error::ArrowError;
 use arrow::util::display::FormatOptions;
 use mysql_async::prelude::Queryable;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
+use rutile_parser::ast::quote_name as quoted;
 use rutile_transfer::encoding::{ColumnEncoding, encode_value};
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::file::{SourceLocation, unreadable};
 use rutile_transfer::load::{CHUNK_BYTES, TableLoad, TableName, statement};
-use rutile_transfer::remote::{client_error, quoted};
+use rutile_transfer::remote::client_error;
 
 use super::{Import, csv};
 

@@ -1,23 +1,20 @@
 //! Runs the statements of a MySQL dump in order. Rows are loaded concurrently on separate connections.
 
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path};
+use std::sync::{Arc};
 
-use mysql_async::Conn;
-use mysql_async::prelude::Queryable;
+use mysql_async::{Conn};
+use mysql_async::prelude::{Queryable};
 use rutile_expr::{Charset, SqlMode};
 use rutile_mariadb::{DumpTranslator, SESSION_SETUP};
-use rutile_parser::ParseOptions;
+use rutile_parser::{ParseOptions};
 use rutile_parser::lexer::{Lexer, Tok, VERSION_NUMBER};
-use rutile_parser::text::editor::TokenEditor;
+use rutile_parser::text::editor::{TokenEditor};
 use rutile_transfer::error::{Error, Result};
-use rutile_transfer::load::{
-    CHUNK_BYTES, PendingLoads, TRIGGERS_OFF, TableLoad, TableName, column_encodings, connect_like,
-    disable_triggers, statement,
-};
-use rutile_transfer::remote::client_error;
+use rutile_transfer::load::{CHUNK_BYTES, PendingLoads, TRIGGERS_OFF, TableLoad, TableName, column_encodings, connect_like, disable_triggers, statement};
+use rutile_transfer::remote::{client_error};
 
-use super::Import;
+use super::{Import};
 use super::sql_reader::{DumpItem, SqlReader};
 use super::values::{ParsedRow, row};
 
@@ -240,7 +237,7 @@ impl DumpRunner {
         // Only the session that has defined the grant tables sees them, and its FLUSH PRIVILEGES makes the accounts.
         if self.import.names.case.same_database(&name.database, "mysql") {
             let verb = if replaces { "REPLACE" } else { "INSERT" };
-            let list: Vec<_> = columns.iter().map(|name| rutile_transfer::remote::quoted(name)).collect();
+            let list: Vec<_> = columns.iter().map(|name| rutile_parser::ast::quote_name(name)).collect();
             let mut statement =
                 format!("{verb} INTO {} ({}) VALUES ", name.quoted(), list.join(", ")).into_bytes();
             statement.extend(text.take_statement()?);
@@ -280,7 +277,7 @@ impl DumpRunner {
                 ParsedRow::Incomplete => text.fill()?,
                 ParsedRow::Unsupported => {
                     let columns: Vec<_> =
-                        load.columns.iter().map(|name| rutile_transfer::remote::quoted(name)).collect();
+                        load.columns.iter().map(|name| rutile_parser::ast::quote_name(name)).collect();
                     let mut rest =
                         format!("INSERT INTO {} ({}) VALUES ", load.name.quoted(), columns.join(", "))
                             .into_bytes();

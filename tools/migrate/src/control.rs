@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use rutile_parser::ast::quote_name as quoted;
 use rutile_replication::scope::is_one_of;
 use rutile_replication::source::SESSION_SETUP;
 use rutile_schema::model::replica::{BinlogPosition, ReplicaSettings, ReplicaStatus};
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::{TRIGGERS_OFF, TableName};
-use rutile_transfer::remote::{RemoteServer, ServerArgs, literal, quoted};
+use rutile_transfer::remote::{RemoteServer, ServerArgs, literal};
 
 const POSITION_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -10,8 +10,6 @@ use futures::TryStreamExt;
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use rutile_catalog::meta::Meta;
-use rutile_catalog::model::TableId;
-use rutile_catalog::table::row;
 use rutile_client::{KvPair, Snapshot, TxnOptions};
 use rutile_ddl::job::ownership::JobOwnership;
 use rutile_ddl::job::progress::ProgressTracker;
@@ -23,6 +21,8 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{CommandPri, ExportRequest, SampleRowsRequest};
 use rutile_proto::{codec, export, metapb};
+use rutile_schema::model::TableId;
+use rutile_schema::table::row;
 
 use super::clone_error;
 use crate::definitions::{self, span_range, table_spans};

@@ -9,16 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rutile_catalog::meta;
 use rutile_catalog::meta::replica::ReplicaAccess;
 use rutile_catalog::meta::sequence::{self, Sequence};
 use rutile_catalog::metadata_lock::{LockOwner, LockSet};
-use rutile_catalog::model::job::{Checkpoint, CloneWork, DdlJob, JobError, JobProgress, JobStage, JobState};
-use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableDelta, TableId, TableInfo};
 use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_catalog::service::{IdAllocator, now_ms};
-use rutile_catalog::table::row;
-use rutile_catalog::{ClusterTask, auto_id, meta};
+use rutile_catalog::{ClusterTask, auto_id};
 use rutile_client::{KvPair, Snapshot};
 use rutile_ddl::job::context::JobHost;
 use rutile_ddl::job::ownership::JobOwnership;
@@ -30,6 +28,9 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::job::{Checkpoint, CloneWork, DdlJob, JobError, JobProgress, JobStage, JobState};
+use rutile_schema::model::{CatalogChange, InfoSchema, SchemaState, TableDelta, TableId, TableInfo};
+use rutile_schema::table::row;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 

@@ -11,14 +11,14 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use rutile_catalog::history::History;
-use rutile_catalog::model::job::{CloneWork, DdlJob, Interruptions, JobState};
-use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, StoredProgram, TableInfo, TableKind};
 use rutile_catalog::{Catalog, gc};
 use rutile_ddl::definition::create_table::check_table_name;
 use rutile_ddl::job::context::{JobHost, job_settings};
 use rutile_ddl::locks;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_schema::model::job::{CloneWork, DdlJob, Interruptions, JobState};
+use rutile_schema::model::{CatalogChange, InfoSchema, SchemaState, StoredProgram, TableInfo, TableKind};
 
 use self::job::CloneRunner;
 pub use self::job::resume_abandoned;

@@ -8,12 +8,12 @@ use arrow::record_batch::RecordBatch;
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
-use rutile_catalog::model::{HandleKind, TableInfo};
-use rutile_catalog::table::constraint::origin_default;
 use rutile_client::KvPair;
 use rutile_error::Result;
 use rutile_expr::EvalContext;
 use rutile_expr::store_plan::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
+use rutile_schema::model::{HandleKind, TableInfo};
+use rutile_schema::table::constraint::origin_default;
 
 use super::columns::{convert, output_type};
 use crate::backup_error;

@@ -19,8 +19,6 @@ use std::time::Duration;
 use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use rutile_catalog::Catalog;
-use rutile_catalog::model::{InfoSchema, TableId, TableInfo, TableKind};
-use rutile_catalog::table::row;
 use rutile_client::clock::wall_ms;
 use rutile_client::{Client, ScanOptions, Snapshot};
 use rutile_error::{Error, Result};
@@ -29,6 +27,8 @@ use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{Backup, BackupObjects};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::{InfoSchema, TableId, TableInfo, TableKind};
+use rutile_schema::table::row;
 use serde::Serialize;
 
 use self::file::ParquetFile;

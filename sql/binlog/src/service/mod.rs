@@ -27,17 +27,17 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use rutile_catalog::Catalog;
-use rutile_catalog::model::CatalogChange;
 use rutile_client::{Client, Snapshot};
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::CatalogChange;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-pub use self::reader::{BinlogReader, EventBatch};
-pub use self::storage::Settings;
 use self::storage::{FileRecord, Head};
 
+pub use self::reader::{BinlogReader, EventBatch};
+pub use self::storage::Settings;
 /// The file names without their number.
 pub const BASE_NAME: &str = "binlog";
 /// The variables whose values follow `rutile_binlog`.

@@ -8,19 +8,19 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-use crate::{EventWriter, RowChange};
 use ahash::{AHashSet, RandomState};
 use rutile_base::spill::SpillFile;
-use rutile_catalog::model::{IndexInfo, TableId, TableInfo};
-use rutile_catalog::table::row::Handle;
-use rutile_catalog::table::{index_kind, row};
 use rutile_client::{ScanOptions, Snapshot, TxnScanner, clock};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::{IndexInfo, TableId, TableInfo};
+use rutile_schema::table::index_kind;
+use rutile_schema::table::row::{self, Handle};
 
 use super::tables::LoggedTable;
+use crate::{EventWriter, RowChange};
 
 /// Size at which a spool's events move to its spill file.
 const SPOOL_MEMORY_BYTES_MAX: usize = 4 << 20;

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use rutile_catalog::ClusterTask;
-use rutile_catalog::meta::binlog::{self as catalog_log, FollowedRecord, LoggedStatement};
+use rutile_catalog::meta::binlog as catalog_log;
+use rutile_catalog::meta::binlog::FollowedRecord;
 use rutile_client::{FeedEvent, FeedOptions, KeyChange, clock};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -14,6 +15,7 @@ use rutile_expr::EvalContext;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 use rutile_proto::reserved::TABLES;
+use rutile_schema::model::LoggedStatement;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use crate::TableMap;
 use ahash::AHashMap;
-use rutile_catalog::model::{
-    CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableEntry, TableId, TableInfo,
-};
-use rutile_catalog::table::row;
 use rutile_catalog::{Catalog, meta};
 use rutile_client::Snapshot;
 use rutile_error::Result;
+use rutile_schema::model::{
+    CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableEntry, TableId, TableInfo,
+};
+use rutile_schema::table::row;
 
 /// Number of cached descriptions at which the cache starts over.
 const DESCRIBED_MAX: usize = 16_384;
@@ -118,8 +118,8 @@ impl LoggedTables {
 
 #[cfg(test)]
 mod tests {
-    use rutile_catalog::model::TableKind;
     use rutile_expr::types::Collation;
+    use rutile_schema::model::TableKind;
 
     use super::*;
 

@@ -3,14 +3,13 @@
 //! The writer only queues the chunks for the `appender`, and waits while that queue is full. Readers see them once a later
 //! [`LogWriter::publish`] has been stored, which moves the end of the log and the checkpoint together.
 
-use crate::{EventWriter, Gtid, MAGIC, Query};
 use parking_lot::RwLock;
-use rutile_catalog::meta::binlog::LoggedStatement;
 use rutile_client::{Snapshot, clock};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::gtid::GtidSet;
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::LoggedStatement;
 use tokio::sync::mpsc;
 
 use super::appender::{Append, Publication};
@@ -18,6 +17,7 @@ use super::file_name;
 use super::rows::{TableContents, TransactionRows};
 use super::storage::{CHUNK_BYTES_MAX, Chunk, FileRecord, Head, Mark, Settings};
 use super::tables::LoggedTable;
+use crate::{EventWriter, Gtid, MAGIC, Query};
 
 /// Size of the tail from which it is queued in the middle of a transaction.
 const TAIL_BYTES: usize = 4 * CHUNK_BYTES_MAX;

@@ -33,15 +33,15 @@ use rutile_base::supervisor;
 use rutile_client::{Client, Transaction};
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::{InfoSchema, TableId, TableInfo};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::election::try_commit;
 use self::election::{Election, Leadership, RENEW_INTERVAL};
-use crate::model::{InfoSchema, TableId, TableInfo};
 use crate::peers::{PeerRequest, Peers};
 
+pub(crate) use self::election::try_commit;
 /// Time without an answer after which a caller checks whether the leader must be replaced.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Interval between such checks.

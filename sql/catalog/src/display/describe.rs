@@ -6,11 +6,9 @@ use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
 use rutile_expr::types::{Collation, FieldType, MysqlType};
 use rutile_parser::ast::quote_name;
 use rutile_parser::extension::Extension;
-
-use crate::model::AUTO_ID_CACHE;
-use crate::model::partition::PartitionInput;
-use crate::model::{
-    ColumnDefault, ColumnInfo, IndexColumnInfo, IndexInfo, IndexKind, Partitioning, TableInfo,
+use rutile_schema::model::partition::PartitionInput;
+use rutile_schema::model::{
+    AUTO_ID_CACHE, ColumnDefault, ColumnInfo, IndexColumnInfo, IndexInfo, IndexKind, Partitioning, TableInfo,
 };
 
 /// Returns the bare type name, such as `int` or `varchar`.
@@ -250,7 +248,11 @@ pub fn create_options(table: &TableInfo) -> String {
 /// `ROW_FORMAT` of information_schema.TABLES.
 pub fn row_format(table: &TableInfo) -> String {
     let option = |option_name: &str| table.options.iter().find(|(name, _)| name == option_name);
-    match (option("ROW_FORMAT"), option("KEY_BLOCK_SIZE"), option(crate::model::engine::DEFAULT_ROW_FORMAT)) {
+    match (
+        option("ROW_FORMAT"),
+        option("KEY_BLOCK_SIZE"),
+        option(rutile_schema::model::engine::DEFAULT_ROW_FORMAT),
+    ) {
         (Some((_, format)), _, _) | (None, None, Some((_, format))) => {
             format[..1].to_owned() + &format[1..].to_lowercase()
         }

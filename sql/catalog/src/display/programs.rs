@@ -6,14 +6,14 @@ use rutile_expr::types::{FieldType, Time};
 use rutile_expr::{SqlMode, SystemZone, TimeZone};
 
 use super::describe::{column_type, quote};
-use crate::model::StoredProgram;
-use crate::model::event::{EventInfo, EventStatus, Schedule};
-use crate::model::program::{
-    DataAccess, ProgramDetail, RoutineInfo, TriggerEvent, TriggerInfo, TriggerTiming,
+use rutile_parser::ast::{
+    DataAccess, EventStatus, ParameterMode, ProgramKind, Statement, TriggerEvent, TriggerTiming, quote_name,
 };
-use rutile_parser::ast::{ParameterMode, ProgramKind, Statement, quote_name};
 use rutile_parser::text::editor::TokenEditor;
 use rutile_parser::{consumed_text, parse_one};
+use rutile_schema::model::StoredProgram;
+use rutile_schema::model::event::{EventInfo, Schedule};
+use rutile_schema::model::program::{ProgramDetail, RoutineInfo, TriggerInfo};
 
 /// Returns the CREATE statement of a stored program. `table` is the table of a trigger and is ignored for
 /// other programs. Names are quoted according to `quoting`.
@@ -187,9 +187,9 @@ fn event_clauses(event: &EventInfo, comment: &str, system_zone: &SystemZone) -> 
 mod tests {
     use rutile_expr::types::Collation;
     use rutile_parser::ParseOptions;
+    use rutile_schema::model::program::ParameterInfo;
 
     use super::*;
-    use crate::model::program::ParameterInfo;
 
     fn shown(parameter_text: &str, body: &str) -> String {
         let parameter =

@@ -9,13 +9,13 @@ use super::describe::{
     column_type, default_clause, extension_option, on_update_clause, quote, table_options,
 };
 use super::show_partitions;
-use crate::model::{
-    ColumnInfo, DatabaseInfo, FullTextParser, IndexInfo, IndexKind, TableInfo, VectorMetric, ViewInfo,
-};
-use crate::table::foreign_key;
 use rutile_error::Result;
 use rutile_parser::ast::{Statement, quote_name};
 use rutile_parser::extension::Extension;
+use rutile_schema::model::{
+    ColumnInfo, DatabaseInfo, FullTextParser, IndexInfo, IndexKind, TableInfo, VectorMetric, ViewInfo,
+};
+use rutile_schema::table::foreign_key;
 
 /// Returns the CREATE TABLE statement of a table. `next_auto_id` is the next AUTO_INCREMENT value, or 0 or 1
 /// if none has been allocated. TIMESTAMP defaults are shown in `zone`.

@@ -3,13 +3,13 @@
 use std::fmt::Write;
 
 use super::describe::quote;
-use crate::model::TableInfo;
-use crate::model::partition::{
-    PartitionDeclaration, PartitionFunctionInfo, PartitionInfo, PartitionInput, PartitionMethod,
-    PartitionValue, PartitionValues,
-};
-use rutile_parser::ast::quote_name;
+use rutile_parser::ast::{PartitionMethod, quote_name};
 use rutile_parser::keywords;
+use rutile_schema::model::TableInfo;
+use rutile_schema::model::partition::{
+    PartitionDeclaration, PartitionFunctionInfo, PartitionInfo, PartitionInput, PartitionValue,
+    PartitionValues,
+};
 
 /// Partition options in output order.
 const OPTIONS: [&str; 7] =

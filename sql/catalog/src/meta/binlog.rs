@@ -12,9 +12,10 @@ use rutile_proto::key::KeyRange;
 
 pub use super::schema_diff::SchemaDiff;
 use super::{DATABASE_PREFIX, SCHEMA_DIFF_PREFIX, TABLE_PREFIX, decode, decode_table};
-pub use crate::model::LoggedStatement;
-use crate::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId, TableInfo, TableKind};
 use rutile_error::{Error, Result};
+use rutile_schema::model::{
+    CatalogChange, DatabaseId, DatabaseInfo, LoggedStatement, TableId, TableInfo, TableKind,
+};
 
 /// A transaction that deletes a key with this prefix is left out of the log. No such key ever exists.
 pub const UNLOGGED_PREFIX: &[u8] = b"m/u";

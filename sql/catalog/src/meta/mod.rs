@@ -75,16 +75,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
-use super::model::{
-    CatalogChange, DatabaseId, DatabaseInfo, NameCase, ProgramKey, StoredProgram, TableId, TableInfo,
-};
-use crate::model::binding::Bindings;
-use crate::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
-use crate::model::resource_group::ResourceGroups;
-use crate::model::variables::StoredVariables;
 use crate::schema_use::VersionsInUse;
 use rutile_auth::{Account, AccountName, AccountSet};
 use rutile_error::{Error, Result};
+use rutile_parser::NameCase;
+use rutile_schema::model::binding::Bindings;
+use rutile_schema::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
+use rutile_schema::model::resource_group::ResourceGroups;
+use rutile_schema::model::variables::StoredVariables;
+use rutile_schema::model::{
+    CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo,
+};
 
 const UPDATE_RETRIES_MAX: u32 = 10;
 const STOPPED_SERVERS_MAX: usize = 256;

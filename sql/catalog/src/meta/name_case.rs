@@ -5,9 +5,9 @@
 
 use rutile_client::{Client, Snapshot};
 use rutile_error::Result;
+use rutile_parser::NameCase;
 
 use super::{decode, latest_version, update};
-use crate::model::NameCase;
 
 const KEY: &[u8] = b"m/L";
 

@@ -12,9 +12,9 @@ use rutile_proto::key::KeyRange;
 use serde::{Deserialize, Serialize};
 
 use super::{decode, id_key, scan_records};
-use crate::model::{TableDelta, TableId};
 use rutile_error::Result;
 use rutile_parser::ast::Xid;
+use rutile_schema::model::{TableDelta, TableId};
 
 const BRANCH_PREFIX: &[u8] = b"m/x";
 const WRITE_SET_PREFIX: &[u8] = b"m/y";

@@ -15,8 +15,8 @@ use rutile_proto::key::KeyRange;
 use serde::{Deserialize, Serialize};
 
 use super::{Meta, decode, encode, id_key};
-use crate::model::{DatabaseInfo, StoredProgram, TableId, TableInfo};
 use rutile_error::Result;
+use rutile_schema::model::{DatabaseInfo, StoredProgram, TableId, TableInfo};
 
 const ENTRY_PREFIX: &[u8] = b"m/G";
 const OBJECT_PREFIX: &[u8] = b"m/H";

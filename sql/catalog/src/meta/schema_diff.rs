@@ -10,8 +10,8 @@ use rutile_proto::key::KeyRange;
 use serde::{Deserialize, Serialize};
 
 use crate::meta;
-use crate::model::{CatalogChange, DatabaseId, InfoSchema, LoggedStatement, ProgramKey, TableId};
 use rutile_error::Result;
+use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, LoggedStatement, ProgramKey, TableId};
 
 /// Number of schema diffs retained. A server that is further behind does a full reload.
 pub const VERSIONS_MAX: i64 = 65_536;

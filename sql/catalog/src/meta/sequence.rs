@@ -4,8 +4,7 @@
 use bytes::Bytes;
 use rutile_error::{Error, Result};
 use rutile_proto::codec;
-
-use crate::model::{TableId, TableInfo};
+use rutile_schema::model::{TableId, TableInfo};
 
 /// Key prefix of all sequences.
 pub const KEY_PREFIX: &[u8] = rutile_proto::reserved::AUTO_IDS;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use rutile_client::Client;
 use rutile_error::Result;
+use rutile_schema::model::{TableId, TtlInfo};
 use serde::{Deserialize, Serialize};
 
 use super::{id_key, scan_records, update};
-use crate::model::{TableId, TtlInfo};
 
 const PREFIX: &[u8] = b"m/T";
 

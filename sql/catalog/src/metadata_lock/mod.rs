@@ -40,6 +40,9 @@ use parking_lot::{Mutex, RwLock};
 use rutile_client::Client;
 use rutile_error::{Error, Result};
 use rutile_expr::ExecutionStage;
+use rutile_schema::model::implied_locks::RowChanges;
+use rutile_schema::model::lock::{LockKey, LockMode, LockRequest};
+use rutile_schema::model::{InfoSchema, TableChange};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -47,9 +50,6 @@ use tokio_util::sync::CancellationToken;
 pub use self::published::ServerLocks;
 pub(crate) use self::published::{Audience, ClusterView, RegisteredServer};
 use self::queue::{Goal, HeldLock, Holder, Progress, Queue, Step, Waiter};
-pub use crate::model::implied_locks::RowChanges;
-pub use crate::model::lock::{LockKey, LockMode, LockRequest};
-use crate::model::{InfoSchema, TableChange};
 use crate::schema_use::TouchedTables;
 
 /// Interval at which a waiter checks that its server still reads the registry.

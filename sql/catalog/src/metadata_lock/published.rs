@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::lock::LockRequest;
+use rutile_schema::model::{TableChange, TableId};
 use serde::{Deserialize, Serialize};
-
-use super::LockRequest;
-use crate::model::{TableChange, TableId};
 
 /// The locks and waits of one server that concern the others.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

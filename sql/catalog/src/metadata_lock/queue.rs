@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use ahash::{AHashMap, AHashSet};
 use parking_lot::Mutex;
+use rutile_schema::model::InfoSchema;
+use rutile_schema::model::lock::{LockKey, LockMode, LockRequest, TABLE_WAIT_STATE};
 use tokio::sync::watch;
 
 use super::published::{
     ChangeId, ClusterView, RegisteredServer, ServerLocks, Ticket, TicketState, Turn, Wait,
 };
 use super::table::{Entry, LockTable, Party, blocking_changes};
-use super::{ListedLock, LockKey, LockMode, LockRequest, Precedence};
-use crate::model::InfoSchema;
-use crate::model::lock::TABLE_WAIT_STATE;
+use super::{ListedLock, Precedence};
 use crate::schema_use::TouchedTables;
 
 /// Time for which a claim holds up new weak requests while it waits for the weak locks that were granted before it.

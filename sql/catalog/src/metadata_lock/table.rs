@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use ahash::AHashMap;
+use rutile_schema::model::lock::{LockKey, LockMode, LockRequest};
+use rutile_schema::model::{InfoSchema, TableAccess, TableChange, TableKey};
 
 use super::published::{ChangeId, Ticket, TicketState, Wait};
-use super::{LockKey, LockMode, LockRequest};
-use crate::model::{InfoSchema, TableAccess, TableChange, TableKey};
 
 /// Something that holds locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]

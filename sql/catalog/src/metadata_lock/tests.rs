@@ -6,11 +6,12 @@ use std::time::Instant;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::lock::LockMode::{self, *};
+use rutile_schema::model::lock::LockRequest;
 use tokio::sync::watch;
 
-use super::LockMode::*;
 use super::queue::{CLAIM_PATIENCE, Goal, Holder, Progress, Queue, Step, Waiter};
-use super::{ClusterView, LockMode, LockRequest, Precedence, RegisteredServer, ServerLocks};
+use super::{ClusterView, Precedence, RegisteredServer, ServerLocks};
 
 const SERVERS: usize = 3;
 
@@ -33,7 +34,7 @@ struct Session {
 }
 
 fn lock(table: &str, mode: LockMode) -> LockRequest {
-    LockRequest::table(crate::model::NameCase::default(), "db", table, mode)
+    LockRequest::table(rutile_parser::NameCase::default(), "db", table, mode)
 }
 
 impl Cluster {

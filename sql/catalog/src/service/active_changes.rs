@@ -8,8 +8,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use dashmap::DashSet;
-
-use crate::model::TableChange;
+use rutile_schema::model::TableChange;
 
 /// Whether the change has a job record, and its ID.
 type ChangeKey = (bool, u64);

@@ -1,15 +1,15 @@
 //! Limits on the memory of definitions, which every SQL server holds in full.
 //!
 //! Only a change that makes the catalog or a database larger is refused. Dropping therefore always works, and so does
-//! loading a catalog that is over a limit. A schema job [reserves](crate::model::TableChange::reserved_bytes) its room in its
+//! loading a catalog that is over a limit. A schema job [reserves](rutile_schema::model::TableChange::reserved_bytes) its room in its
 //! first step.
 
 use rutile_error::{Error, Result};
 use rutile_proto::release::Release;
+use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema};
 
 use super::{Catalog, liveness};
 use crate::meta::replica::ReplicaAccess;
-use crate::model::{CatalogChange, DatabaseId, InfoSchema};
 
 /// The variable that limits the definitions of all databases together.
 pub const TOTAL_VARIABLE: &str = "rutile_definitions_max_bytes";

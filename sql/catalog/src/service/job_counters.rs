@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-
-use crate::model::CatalogChange;
-use crate::model::job::DdlJob;
+use rutile_schema::model::CatalogChange;
+use rutile_schema::model::job::DdlJob;
 
 /// Totals for the jobs of one type and final state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -10,12 +10,12 @@ use futures::future::BoxFuture;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{Client, Snapshot};
 use rutile_error::Result;
+use rutile_schema::model::{CatalogChange, InfoSchema, TableAccess, TableInfo, TableKey};
+use rutile_schema::system_schema;
 
 use super::Catalog;
 use crate::meta::{self, compute, schema_diff};
-use crate::model::{CatalogChange, InfoSchema, TableAccess, TableInfo, TableKey};
 use crate::schema_use::private_version;
-use crate::system_schema;
 
 /// Number of changes that are applied without leaving the current thread, which may have a lease to renew.
 const INLINE_CHANGES_MAX: usize = 1024;

@@ -43,21 +43,22 @@ use self::tasks::{ClusterTask, TaskAssignment};
 use self::write::{check_identities, continue_row_ids, stamp, take_from_bin, write};
 use super::foreign_data;
 use super::meta::{self, Meta};
-use super::model::{
-    CatalogChange, InfoSchema, NameCase, TableAccess, TableChange, TableId, TableInfo, TableKey,
-};
 use crate::auto_increment::Counters;
 use crate::meta::schema_diff::SchemaDiff;
 use crate::metadata_lock::LockManager;
-use crate::model::binding::Bindings;
-use crate::model::job::{DdlJob, JobId};
-use crate::model::variables::StoredVariables;
 use crate::peers::Peers;
 use crate::schema_use::{OlderUsers, SchemaPin, SchemaUsers, TransactionSchema};
 use crate::vector_index::VectorIndexes;
 use rutile_auth::AccountSet;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
+use rutile_parser::NameCase;
+use rutile_schema::model::binding::Bindings;
+use rutile_schema::model::job::{DdlJob, JobId};
+use rutile_schema::model::variables::StoredVariables;
+use rutile_schema::model::{
+    CatalogChange, InfoSchema, TableAccess, TableChange, TableId, TableInfo, TableKey,
+};
 
 /// Time limit for retrying a schema change after write conflicts.
 const CONFLICT_RETRY_TIMEOUT: Duration = Duration::from_secs(20);

@@ -8,9 +8,10 @@ use std::sync::{Arc, Weak};
 
 use ahash::AHashMap;
 use parking_lot::Mutex;
+use rutile_parser::ast::ProgramKind;
+use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId};
 
 use crate::meta::RetainedSizes;
-use crate::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, ProgramKind, TableId};
 
 /// Size from which a database is listed in [`RetainedSizes`], which keeps the registry entry small.
 const LISTED_BYTES_MIN: usize = 4 << 20;

@@ -35,10 +35,10 @@ use super::tasks::{Candidate, TaskAssignment};
 use crate::meta;
 use crate::meta::{Meta, ServerEntry};
 use crate::metadata_lock::{Audience, RegisteredServer, ServerLocks};
-use crate::model::TableId;
 use crate::peers::Peers;
 use crate::schema_use::{OlderUsers, SchemaUsers, VersionsInUse};
 use rutile_error::{Error, Result};
+use rutile_schema::model::TableId;
 
 /// Duration of the schema lease.
 pub const LEASE_MS: u64 = 6_000;

@@ -10,11 +10,11 @@ use rutile_client::{Client, Snapshot, Transaction};
 use rutile_error::{Error, Result};
 use rutile_expr::SystemZone;
 use rutile_proto::release::Release;
+use rutile_schema::model::CatalogChange;
+use rutile_schema::model::variables::StoredVariables;
 
 use crate::meta::schema_diff::SchemaDiff;
 use crate::meta::{self, Meta};
-use crate::model::CatalogChange;
-use crate::model::variables::StoredVariables;
 
 /// The first release that records the zone.
 const FIRST_RELEASE: Release = Release(0, 6, 0);

@@ -8,8 +8,7 @@
 //! The weights must not change between releases, or a task could have no server during a rolling upgrade.
 
 use rutile_base::hash::mix;
-
-use crate::model::TableId;
+use rutile_schema::model::TableId;
 
 /// Background work that one SQL server does for the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,8 +6,10 @@ use futures::future::BoxFuture;
 
 use crate::meta::recycle_bin::{BinEntry, BinObject, Operation};
 use crate::meta::{DroppedTable, Meta};
-use crate::model::{CatalogChange, DatabaseEntry, InfoSchema, ProgramKey, TableId, TableInfo, TableKind};
 use rutile_error::{Error, Result};
+use rutile_schema::model::{
+    CatalogChange, DatabaseEntry, InfoSchema, ProgramKey, TableId, TableInfo, TableKind,
+};
 
 /// Sets the version of every changed table to `version`, which follows `schema`. Also moves the horizons that bound the
 /// past which accounts can read. Every change passes here, so no way of giving a privilege can omit that.

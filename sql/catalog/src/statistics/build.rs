@@ -1,30 +1,27 @@
 //! Computes table statistics from a row sample. This module does no I/O.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
-use std::sync::Arc;
+use std::collections::{HashMap};
+use std::collections::hash_map::{Entry};
+use std::sync::{Arc};
 
-use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rutile_expr::EvalContext;
+use rand::rngs::{StdRng};
+use rutile_error::{Result};
+use rutile_expr::{EvalContext};
 use rutile_expr::index_key::{self, KeyPart};
 use rutile_expr::row::{Cell, RowView};
-use rutile_expr::types::Datum;
-use rutile_expr::types::field_type::Family;
+use rutile_expr::types::{Datum};
+use rutile_expr::types::field_type::{Family};
+use rutile_schema::model::{ColumnId, ColumnInfo, HandleKind, IndexInfo, TableInfo};
+use rutile_schema::statistics::model::{Bucket, ColumnStats, Histogram, IndexStats, KEY_BYTES_MAX, MysqlHistogram, Quantile, TableStats, TopValue, encode_key};
+use rutile_schema::table::constraint::{origin_default};
+use rutile_schema::table::index_kind::{spatial};
+use rutile_schema::table::{row};
 
-use super::distinct::FREQUENT_OCCURRENCES_MIN;
-use super::model::{
-    Bucket, ColumnStats, Histogram, IndexStats, KEY_BYTES_MAX, MysqlHistogram, Quantile, TableStats,
-    TopValue, encode_key,
-};
-use super::mysql_histogram;
-use super::sample::RowSample;
-use crate::model::{ColumnId, ColumnInfo, HandleKind, IndexInfo, TableInfo};
-use crate::table::constraint::origin_default;
-use crate::table::index_kind::spatial;
-use crate::table::row;
-use rutile_error::Result;
+use super::distinct::{FREQUENT_OCCURRENCES_MIN};
+use super::{mysql_histogram};
+use super::sample::{RowSample};
 
 /// Maximum number of frequent (TopN) values per column.
 const TOP_MAX: usize = 64;
@@ -442,12 +439,12 @@ mod tests {
     use rutile_client::KvPair;
     use rutile_expr::types::FieldType;
     use rutile_proto::ids::Timestamp;
+    use rutile_schema::model::TableId;
+    use rutile_schema::system_schema;
+    use rutile_schema::table::Handle;
 
     use super::super::store::StoredStats;
     use super::*;
-    use crate::model::TableId;
-    use crate::system_schema;
-    use crate::table::Handle;
 
     /// Column 0 is the handle. Column 1 follows it, with ten rows per value. Column 2 has 100 scattered
     /// values. Column 3 is 1 in one row of a hundred, NULL in every tenth, and 0 otherwise.

@@ -16,13 +16,13 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use rutile_base::memory;
 use rutile_client::Client;
 
-use super::TableStats;
-use super::model::IndexStats;
 use super::store::{
     self, AnalysisSummary, BATCH_TABLES_MAX, StatsWrite, StoredStats, TableCounts, TableRecord, Update,
 };
-use crate::model::{IndexInfo, TableDelta, TableId, TableInfo};
 use rutile_error::{Error, Result};
+use rutile_schema::model::{IndexInfo, TableDelta, TableId, TableInfo};
+use rutile_schema::statistics::TableStats;
+use rutile_schema::statistics::model::IndexStats;
 
 /// Approximate memory of an analysis and the statistics built from it, as a multiple of its encoded size.
 const MEMORY_FACTOR: usize = 5;
@@ -523,9 +523,9 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::seq::SliceRandom;
     use rutile_expr::types::Collation;
+    use rutile_schema::model::{IndexId, TableKind};
 
     use super::*;
-    use crate::model::{IndexId, TableKind};
 
     const TABLE: TableId = TableId(7);
 

@@ -1,4 +1,4 @@
-//! Collects, stores and caches the table statistics that [`model`] defines.
+//! Collects, stores and caches the table statistics that [`rutile_schema::statistics`] defines.
 //!
 //! - `sample` takes a uniform sample of a table's rows, and `build` computes statistics from a sample
 //!   without I/O.
@@ -20,6 +20,3 @@ mod store_sample;
 pub mod worker;
 
 pub use self::cache::{Analysis, Statistics, StatsSnapshot};
-pub use crate::model::TableDelta;
-pub use model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue};
-pub use rutile_schema::statistics::{model, selectivity};

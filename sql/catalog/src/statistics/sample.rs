@@ -17,11 +17,11 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 
 use super::distinct::{SampledCells, estimate_ndv};
-use super::model::SAMPLE_ROWS_MAX;
 use super::store_sample::{self, Estimate};
-use crate::model::TableInfo;
-use crate::table::row;
 use rutile_error::Result;
+use rutile_schema::model::TableInfo;
+use rutile_schema::statistics::model::SAMPLE_ROWS_MAX;
+use rutile_schema::table::row;
 
 /// Approximate maximum size of a sample; lower if the memory quota is small.
 const BYTES_MAX: usize = 128 << 20;

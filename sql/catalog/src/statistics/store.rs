@@ -22,11 +22,11 @@ use rutile_proto::key::KeyRange;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::model::{
+use rutile_error::{Error, Result};
+use rutile_schema::model::{ColumnId, IndexId, IndexInfo, TableId, TableInfo};
+use rutile_schema::statistics::model::{
     Bucket, ColumnStats, Histogram, IndexStats, MysqlHistogram, Quantile, TableStats, TopValue, encode_key,
 };
-use crate::model::{ColumnId, IndexId, IndexInfo, TableId, TableInfo};
-use rutile_error::{Error, Result};
 
 const VERSION_KEY: &[u8] = b"mstat/v";
 const DIFF_PREFIX: &[u8] = b"mstat/d";

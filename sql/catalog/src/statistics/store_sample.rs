@@ -11,8 +11,7 @@ use rutile_client::{Client, KvPair};
 use rutile_error::Result;
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::SampleRowsRequest;
-
-use super::model::SAMPLE_ROWS_MAX;
+use rutile_schema::statistics::model::SAMPLE_ROWS_MAX;
 
 /// Number of regions that are sampled. A partitioned table can have one more for each partition.
 const REGIONS_MAX: usize = 256;

@@ -13,18 +13,18 @@ use tokio_util::sync::CancellationToken;
 
 use super::build::{self, HistogramRequests};
 use super::cache::Statistics;
-use super::model::PSEUDO_ROWS_MIN;
 use super::sample;
 use super::store::{StoredStats, TableCounts};
-use crate::metadata_lock::LockKey;
-use crate::model::{
-    ColumnId, ColumnInfo, TableAccess, TableDelta, TableEntry, TableId, TableInfo, TableKind,
-};
 use crate::peers::PeerRequest;
 use crate::service::Catalog;
 use crate::service::tasks::{ClusterTask, TaskAssignment};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
+use rutile_schema::model::lock::LockKey;
+use rutile_schema::model::{
+    ColumnId, ColumnInfo, TableAccess, TableDelta, TableEntry, TableId, TableInfo, TableKind,
+};
+use rutile_schema::statistics::model::PSEUDO_ROWS_MIN;
 
 /// Interval at which a server checks for new analyses by other servers.
 const TICK: Duration = Duration::from_secs(1);

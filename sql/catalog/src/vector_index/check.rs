@@ -4,12 +4,13 @@ use bytes::Bytes;
 use rutile_client::{ReadView, ScanOptions};
 use rutile_error::Result;
 use rutile_expr::EvalContext;
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::index_kind::vector::Point;
+use rutile_schema::table::row::{self, PREFIX_LEN};
 
 use super::directory::PartitionId;
+use super::keys;
 use super::shared::{Layout, VectorIndex};
-use super::{Point, keys};
-use crate::model::{IndexInfo, TableInfo};
-use crate::table::row::{self, PREFIX_LEN};
 
 /// Checks that every row has exactly one entry, and that a search can find it. Returns a description of the first
 /// mismatch.

@@ -15,13 +15,13 @@ use rutile_client::{KvPair, Transaction};
 use rutile_error::{Error, Result};
 use rutile_expr::vector::kernel;
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::index::index_prefix;
+use rutile_schema::table::index_kind::INDEX_PREFIX_LEN;
+use rutile_schema::table::index_kind::vector::code::Code;
+use rutile_schema::table::index_kind::vector::{CODE_FLAG, LOCATOR};
 
 use super::directory::PartitionId;
-use crate::model::{IndexInfo, TableInfo};
-use crate::table::index::index_prefix;
-use crate::table::index_kind::INDEX_PREFIX_LEN;
-use crate::table::index_kind::vector::code::Code;
-use crate::table::index_kind::vector::{CODE_FLAG, LOCATOR};
 
 const ENTRY: u8 = 2;
 const DIRECTORY: u8 = 3;

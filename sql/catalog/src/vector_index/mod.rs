@@ -34,4 +34,3 @@ pub use self::keys::Keys;
 pub use self::probes::Probes;
 pub use self::search::{Candidate, Search};
 pub use self::shared::{VectorIndex, VectorIndexes};
-pub use crate::table::index_kind::vector::Point;

@@ -8,14 +8,14 @@ use futures::stream::select_all;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::{KvPair, ReadView, ScanOptions};
 use rutile_error::Result;
+use rutile_schema::model::TableId;
+use rutile_schema::table::index_kind::vector::Point;
+use rutile_schema::table::row::row_prefix;
 
-use super::Point;
 use super::directory::PartitionId;
 use super::keys::decode_entry;
 use super::probes::{Probe, Probes};
 use super::shared::{Layout, VectorIndex};
-use crate::model::TableId;
-use crate::table::row::row_prefix;
 
 /// Number of entries in the first request for a partition. A store caches the keys of scans up to this length.
 const FIRST_PAGE_ENTRIES: usize = 512;

@@ -12,13 +12,13 @@ use parking_lot::Mutex;
 use rutile_client::{Client, ReadView, ScanOptions, Transaction};
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
+use rutile_schema::model::{IndexId, IndexInfo, InfoSchema, TableId, TableInfo};
 use tokio::sync::{OnceCell, OwnedMutexGuard};
 use tokio_util::sync::CancellationToken;
 
 use super::directory::{Directory, PartitionId};
 use super::keys::{self, Keys, Metadata};
 use super::maintenance;
-use crate::model::{IndexId, IndexInfo, InfoSchema, TableId, TableInfo};
 
 /// Number of changes after which a partition is visited while the index is being written.
 pub(super) const VISIT_CHANGES: usize = 48;
@@ -289,9 +289,9 @@ impl VectorIndex {
 #[cfg(test)]
 mod tests {
     use rutile_expr::types::Collation;
+    use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, TableKind};
 
     use super::*;
-    use crate::model::{CatalogChange, DatabaseId, DatabaseInfo, TableKind};
 
     #[test]
     fn only_indexes_with_a_backlog_stay_marked() {

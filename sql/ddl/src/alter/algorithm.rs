@@ -6,11 +6,11 @@
 //! may be cheaper than in MySQL. See "Online DDL Operations" in the MySQL manual.
 
 use super::AlteredTable;
-pub use rutile_catalog::model::job::DdlAlgorithm;
-use rutile_catalog::model::{ColumnId, ColumnInfo};
 use rutile_error::{Error, Result};
 use rutile_expr::types::{Charset, FieldType, MysqlType};
 use rutile_parser::ast::AlterAction;
+use rutile_schema::model::job::DdlAlgorithm;
+use rutile_schema::model::{ColumnId, ColumnInfo};
 
 /// Raises the algorithm to the one with which MySQL changes the converted columns. It depends on the final indexes.
 pub fn classify_conversions(altered: &mut AlteredTable) {

@@ -9,12 +9,12 @@ use rutile_client::ScanOptions;
 use rutile_proto::key::KeyRange;
 
 use rutile_catalog::auto_id;
-use rutile_catalog::model::{AutoRandom, ColumnInfo, TableInfo};
 use rutile_catalog::service::Catalog;
-use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::AlterAction;
+use rutile_schema::model::{AutoRandom, ColumnInfo, TableInfo};
+use rutile_schema::table::{index, row};
 
 /// Returns the value of the statement's last `AUTO_INCREMENT = n` or `AUTO_RANDOM_BASE = n` option.
 pub fn requested(actions: &[AlterAction]) -> Option<u64> {

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::{FieldType, MysqlType};
 
-use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo, HandleKind, TableInfo};
-use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     AlterAction, ColumnDef, ColumnPosition, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind,
 };
+use rutile_schema::model::job::DdlAlgorithm;
+use rutile_schema::model::{ColumnDefault, ColumnId, ColumnInfo, HandleKind, TableInfo};
+use rutile_schema::table::constraint::{self, ColumnSlot};
 
 use super::AlteredTable;
-use super::algorithm::DdlAlgorithm;
 use crate::definition::column;
 use crate::definition::column::BuiltColumn;
 use crate::definition::create_table::COLUMNS_MAX;

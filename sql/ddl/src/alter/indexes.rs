@@ -4,12 +4,12 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexId, IndexInfo, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AlterAction, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind};
+use rutile_schema::model::job::DdlAlgorithm;
+use rutile_schema::model::{ColumnId, HandleKind, IndexColumnInfo, IndexId, IndexInfo, TableInfo};
 
 use super::AlteredTable;
-use super::algorithm::DdlAlgorithm;
 use crate::definition::index;
 
 /// Returns the current position of the index that had this name before the statement, unless it has been

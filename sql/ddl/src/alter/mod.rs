@@ -16,9 +16,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rutile_catalog::auto_id;
-use rutile_catalog::metadata_lock::{LockMode, LockRequest};
-use rutile_catalog::model::job::DdlJob;
-use rutile_catalog::model::{ColumnId, IndexId, InfoSchema, SchemaState, TableInfo, TableKind, engine};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -28,8 +25,11 @@ use rutile_parser::ast::{
     TableConstraint, TableOption,
 };
 use rutile_planner::binder::session_dependent_columns;
+use rutile_schema::model::job::{DdlAlgorithm, DdlJob};
+use rutile_schema::model::lock::{LockMode, LockRequest};
+use rutile_schema::model::{ColumnId, IndexId, InfoSchema, SchemaState, TableInfo, TableKind, engine};
+use rutile_schema::types;
 
-use self::algorithm::DdlAlgorithm;
 use self::conditions::Conditions;
 use self::indexes::{
     check_index_names, drop_foreign_key, drop_superseded, edit_index, push_index, remove_index, rename_index,
@@ -43,8 +43,7 @@ use super::definition::{
 use super::job::{TableSize, queue};
 use super::rebuild::Copier;
 use super::{
-    access_denied, database_name, find_table, job, locks, logging, mysql_tables, temporary, types,
-    writable_database,
+    access_denied, database_name, find_table, job, locks, logging, mysql_tables, temporary, writable_database,
 };
 
 /// The result of applying ALTER TABLE actions to a table definition.

@@ -13,23 +13,21 @@ use rutile_expr::row::{Cell, RowView};
 use rutile_catalog::display::describe;
 use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
 use rutile_catalog::meta::binlog::mark_unlogged;
-use rutile_catalog::metadata_lock::{LockMode, LockRequest};
-use rutile_catalog::model::partition::router::{encode_all, value_context};
-use rutile_catalog::model::partition::{
-    PartitionDeclaration, PartitionInfo, PartitionMethod, PartitionValues, Partitioning,
-};
-use rutile_catalog::model::{CatalogChange, ColumnInfo, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_catalog::statistics::store::TableCounts;
 use rutile_catalog::statistics::worker::carry_over;
-use rutile_catalog::table::index::restored_parts;
-use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
+use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionMethod, PartitionNames};
 use rutile_planner::binder::{bind_router, partition_key};
+use rutile_schema::model::job::DdlAlgorithm;
+use rutile_schema::model::lock::{LockMode, LockRequest};
+use rutile_schema::model::partition::router::{encode_all, value_context};
+use rutile_schema::model::partition::{PartitionDeclaration, PartitionInfo, PartitionValues, Partitioning};
+use rutile_schema::model::{CatalogChange, ColumnInfo, InfoSchema, TableId, TableInfo, TableKind};
+use rutile_schema::table::index::restored_parts;
+use rutile_schema::table::row;
 
-use super::algorithm::DdlAlgorithm;
 use super::{AlteredTable, auto_increment, base_table};
 use crate::definition::partition;
 use crate::{ResolvedTable, database_name, find_table, job, locks, logging};
@@ -490,7 +488,7 @@ fn check_exchangeable(
         table.columns.iter().map(definition).collect()
     };
     let indexes = |table: &TableInfo| -> Vec<_> {
-        let parts = |index: &Arc<rutile_catalog::model::IndexInfo>| -> Vec<_> {
+        let parts = |index: &Arc<rutile_schema::model::IndexInfo>| -> Vec<_> {
             index.columns.iter().map(|part| (part.offset, part.prefix, part.desc)).collect()
         };
         table

@@ -1,10 +1,10 @@
 //! Checks the column references of stored expressions when a table is altered.
 
 use super::AlteredTable;
-use super::algorithm::DdlAlgorithm;
 use crate::definition::{default_expr, expression, generated};
-use rutile_catalog::model::{ColumnId, TableInfo};
 use rutile_error::{Error, Result};
+use rutile_schema::model::job::DdlAlgorithm;
+use rutile_schema::model::{ColumnId, TableInfo};
 
 fn id(table: &TableInfo, name: &str) -> Option<ColumnId> {
     table.column_offset(name).map(|offset| table.columns[offset].id)

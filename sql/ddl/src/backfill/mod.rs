@@ -35,16 +35,16 @@ use rutile_proto::key::KeyRange;
 use self::scan::EntryEncoder;
 use self::splitter::{RangeSize, RangeSplitter};
 use crate::job::progress::ProgressTracker;
-use rutile_catalog::model::job::{BackfillResult, JobId};
-use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};
 use rutile_catalog::statistics::sample;
-use rutile_catalog::table::index_kind::{self, INDEX_PREFIX_LEN};
-use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::ingest::IngestOutcome;
 use rutile_executor::bulk::sort::{Chunk, MergeIterator, SortedSource};
 use rutile_executor::bulk::{Priority, ingest, run_in_background, spill, try_buffer};
 use rutile_executor::context::StatementContext;
+use rutile_schema::model::job::{BackfillResult, JobId};
+use rutile_schema::model::{IndexId, IndexInfo, TableInfo};
+use rutile_schema::table::index_kind::{self, INDEX_PREFIX_LEN};
+use rutile_schema::table::{index, row};
 
 /// Tables with fewer rows are backfilled with transactions.
 const ROWS_MIN: usize = 2048;

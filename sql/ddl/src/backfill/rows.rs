@@ -14,11 +14,11 @@ use rutile_expr::types::Datum;
 use rutile_proto::key::KeyRange;
 
 use crate::job::progress::ProgressTracker;
-use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};
-use rutile_catalog::table::index::IndexEntry;
-use rutile_catalog::table::{index, index_kind, row};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_schema::model::{IndexId, IndexInfo, TableInfo};
+use rutile_schema::table::index::IndexEntry;
+use rutile_schema::table::{index, index_kind, row};
 
 /// Rows per transaction.
 const BATCH_ROWS: usize = 256;

@@ -14,13 +14,13 @@ use rutile_expr::store_plan::{StorePlan, wire};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_proto::copr;
 
-use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
-use rutile_catalog::table::constraint::origin_default;
-use rutile_catalog::table::index_kind::{self, EntryBuffer, INDEX_PREFIX_LEN};
-use rutile_catalog::table::{Handle, index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
 use rutile_planner::plan::logical::row_key_type;
+use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
+use rutile_schema::table::constraint::origin_default;
+use rutile_schema::table::index_kind::{self, EntryBuffer, INDEX_PREFIX_LEN};
+use rutile_schema::table::{Handle, index, row};
 
 /// Encodes index entries from scanned rows.
 pub struct EntryEncoder {

@@ -17,10 +17,10 @@ use super::{IngestBackfill, indexes_by_id};
 use crate::job::context::JobHost;
 use crate::job::progress::{ProgressTracker, StopReason};
 use rutile_catalog::meta::Meta;
-use rutile_catalog::model::job::{BackfillResult, JobId, Subtask, Subtasks};
 use rutile_catalog::{Catalog, meta};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
+use rutile_schema::model::job::{BackfillResult, JobId, Subtask, Subtasks};
 
 /// Minimum number of regions per subtask. Fewer would finish locally before another server noticed them.
 const REGIONS_MIN: usize = 2;

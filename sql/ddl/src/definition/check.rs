@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use rutile_base::checkpoint::checkpoint;
 use rutile_expr::EvalContext;
 
-use rutile_catalog::model::{CheckInfo, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::{IDENT_LENGTH_MAX, ast};
+use rutile_schema::model::{CheckInfo, ColumnInfo, TableInfo};
 
 use super::expression;
 

@@ -6,13 +6,13 @@ use rutile_expr::types::time::parse::{DateRules, parse_datetime};
 use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType, MysqlType, Time};
 use rutile_expr::{EvalContext, OnBadValue, SqlMode};
 
-use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ColumnDef, ColumnOption, DataType, Expr, Function, Literal, TypeName, UnaryOp};
+use rutile_schema::model::{ColumnDefault, ColumnId, ColumnInfo};
+use rutile_schema::types::{self, DefaultCollations};
 
 use super::expression::{self, ExprOwner};
 use super::{auto_random, generated};
-use crate::types::{self, DefaultCollations};
 
 /// A column built from its definition, with the key attributes that become table indexes.
 pub struct BuiltColumn {

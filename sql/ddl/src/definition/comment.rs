@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use rutile_expr::EvalContext;
 
-use rutile_catalog::model::TableInfo;
 use rutile_error::{Error, Result};
+use rutile_schema::model::TableInfo;
 
 const TABLE_COMMENT_CHARS_MAX: usize = 2048;
 const COLUMN_OR_INDEX_COMMENT_CHARS_MAX: usize = 1024;

@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use rutile_expr::types::{Collation, MysqlType};
 
-use rutile_catalog::model::{
-    ColumnId, ColumnInfo, IndexId, IndexInfo, SchemaState, TableId, TableInfo, TableKind,
-};
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     CreateTable, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind, TableConstraint,
 };
+use rutile_schema::model::{
+    ColumnId, ColumnInfo, IndexId, IndexInfo, SchemaState, TableId, TableInfo, TableKind,
+};
+use rutile_schema::types::{self, DefaultCollations};
 
 use super::column::{self, BuiltColumn};
 use super::foreign_key::{self, ForeignKeyContext, ForeignKeyDef};
@@ -20,7 +21,6 @@ use super::timestamp::{self, Origin};
 use super::{
     auto_random, check, comment, generated_key, index, index_kind, key_expr, partition, table_options, ttl,
 };
-use crate::types::{self, DefaultCollations};
 
 pub(crate) const COLUMNS_MAX: usize = 1017;
 const ROW_BYTES_MAX: usize = 65_535;
@@ -246,8 +246,8 @@ fn make_primary_not_null(columns: &mut [BuiltColumn], defs: &[IndexDef]) -> Resu
             return Err(Error::PrimaryCantHaveNull);
         }
         column.info.ty.not_null = true;
-        if column.info.default == rutile_catalog::model::ColumnDefault::Null {
-            column.info.default = rutile_catalog::model::ColumnDefault::None;
+        if column.info.default == rutile_schema::model::ColumnDefault::Null {
+            column.info.default = rutile_schema::model::ColumnDefault::None;
         }
     }
     Ok(())
@@ -255,7 +255,7 @@ fn make_primary_not_null(columns: &mut [BuiltColumn], defs: &[IndexDef]) -> Resu
 
 fn build_indexes(
     defs: &[IndexDef],
-    columns: &[rutile_catalog::model::ColumnInfo],
+    columns: &[rutile_schema::model::ColumnInfo],
 ) -> Result<Vec<Arc<IndexInfo>>> {
     let mut indexes: Vec<Arc<IndexInfo>> = Vec::with_capacity(defs.len());
     // Collect the explicit names first, so that generated names avoid them.

@@ -1,7 +1,7 @@
 //! Validation of the column references in `DEFAULT (expression)`.
 
-use rutile_catalog::model::{ColumnDefault, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
+use rutile_schema::model::{ColumnDefault, ColumnInfo, TableInfo};
 
 /// Returns the columns referenced by a column's default expression.
 ///

@@ -1,5 +1,5 @@
 //! Foreign keys in CREATE, ALTER, RENAME and DROP TABLE. The checks that writes perform are in
-//! `rutile_catalog::table::foreign_key`.
+//! `rutile_schema::table::foreign_key`.
 
 use std::sync::Arc;
 
@@ -9,15 +9,17 @@ use rutile_expr::context::WarningLevel;
 use rutile_expr::types::FieldType;
 
 use super::index;
-use rutile_catalog::model::{
-    CatalogChange, ColumnId, ColumnInfo, DatabaseId, ForeignKeyInfo, IndexInfo, InfoSchema, NameCase,
-    NameHash, ReferentialAction, SchemaState, TableId, TableInfo, TableKey, collated_name,
-};
-use rutile_catalog::table::foreign_key::constraint_name;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::ast::{IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind, Reference};
-use rutile_parser::{IDENT_LENGTH_MAX, ast};
+use rutile_parser::ast::{
+    IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind, Reference, ReferentialAction,
+};
+use rutile_parser::{IDENT_LENGTH_MAX, NameCase, ast};
+use rutile_schema::model::{
+    CatalogChange, ColumnId, ColumnInfo, DatabaseId, ForeignKeyInfo, IndexInfo, InfoSchema, NameHash,
+    SchemaState, TableId, TableInfo, TableKey, collated_name,
+};
+use rutile_schema::table::foreign_key::constraint_name;
 
 /// A foreign key as declared on a column or as a table constraint.
 #[derive(Clone)]
@@ -666,7 +668,7 @@ pub fn propagate(
         Some(old) => context.schema.referrers(old.id).to_vec(),
         None => context.schema.referrers_by_name(to, &new.name),
     };
-    let mut changed: Vec<(Arc<rutile_catalog::model::DatabaseInfo>, TableInfo)> = Vec::new();
+    let mut changed: Vec<(Arc<rutile_schema::model::DatabaseInfo>, TableInfo)> = Vec::new();
     let table_id = old.map_or(new.id, |old| old.id);
     for referrer in referrers.iter().filter(|referrer| referrer.table.id != table_id) {
         let position = match changed.iter().position(|(_, table)| table.id == referrer.table.id) {

@@ -3,9 +3,9 @@
 use rutile_expr::EvalContext;
 
 use super::expression::{self, ExprOwner};
-use rutile_catalog::model::{ColumnInfo, GeneratedColumn, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
+use rutile_schema::model::{ColumnInfo, GeneratedColumn, TableInfo};
 
 /// Builds the generated column definition of a column, if it has one.
 ///

@@ -5,7 +5,6 @@ use std::borrow::Cow;
 
 use rutile_expr::types::Datum;
 
-use rutile_catalog::model::{ColumnInfo, TableInfo, engine};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
@@ -13,6 +12,7 @@ use rutile_parser::ast::{
     TypeName,
 };
 use rutile_planner::context::VariableScope;
+use rutile_schema::model::{ColumnInfo, TableInfo, engine};
 
 const NAME: &str = TableInfo::GENERATED_KEY_COLUMN;
 

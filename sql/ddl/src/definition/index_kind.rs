@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{
-    ColumnInfo, FullTextOptions, FullTextParser, IndexInfo, IndexKind, Stopwords, TableInfo, VectorMetric,
-    VectorOptions,
-};
-use rutile_catalog::table::index_kind::spatial;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::MysqlType;
 use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
+use rutile_schema::model::{
+    ColumnInfo, FullTextOptions, FullTextParser, IndexInfo, IndexKind, Stopwords, TableInfo, VectorMetric,
+    VectorOptions,
+};
+use rutile_schema::table::index_kind::spatial;
 
 /// The values that MariaDB allows for the `M` option.
 const VECTOR_M_RANGE: std::ops::RangeInclusive<u64> = 3..=200;
@@ -119,7 +119,7 @@ fn apply_text_settings(options: &mut FullTextOptions, ctx: &StatementContext) ->
 fn check_document_id(table: &TableInfo) -> Result<()> {
     const COLUMN: &str = "FTS_DOC_ID";
     let has_full_text = table.indexes.iter().any(|index| matches!(index.kind, IndexKind::FullText(_)));
-    if !has_full_text || table.engine() != rutile_catalog::model::engine::INNODB {
+    if !has_full_text || table.engine() != rutile_schema::model::engine::INNODB {
         return Ok(());
     }
     if let Some((_, ColumnInfo { name, ty, .. })) = table.column(COLUMN)
@@ -151,7 +151,7 @@ pub fn warn_of_duplicates(
     let are_alike = |a: &IndexInfo, b: &IndexInfo| {
         (a.kind.name(), a.unique) == (b.kind.name(), b.unique)
             && (!a.kind.is_vector() || a.kind == b.kind)
-            && (a.using == b.using || table.engine() == rutile_catalog::model::engine::INNODB)
+            && (a.using == b.using || table.engine() == rutile_schema::model::engine::INNODB)
             && parts(a) == parts(b)
     };
     let declared: Vec<_> = table.indexes.iter().filter(|index| !index.primary && !index.generated).collect();

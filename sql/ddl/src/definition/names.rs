@@ -4,9 +4,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use rutile_catalog::model::{TableInfo, collated_name, folded_name};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{Program, VariableKind};
+use rutile_schema::model::{TableInfo, collated_name, folded_name};
 
 /// Checks the names of a table's columns, indexes and CHECK constraints. `old` is the table before an ALTER TABLE.
 ///

@@ -6,16 +6,16 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType, format};
 use rutile_expr::{OnBadValue, SqlMode};
 
-use rutile_catalog::model::partition::router::{PartitionKey, encode_all, to_datum, value_context};
-use rutile_catalog::model::partition::{
-    PartitionDeclaration, PartitionFunctionInfo, PartitionInfo, PartitionInput, PartitionMethod,
-    PartitionValue, PartitionValues, Partitioning,
-};
-use rutile_catalog::model::{ColumnId, TableInfo, engine};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::ast;
+use rutile_parser::ast::{self, PartitionMethod};
 use rutile_planner::binder::{BindContext, bind_constant, bind_router, partition_key};
+use rutile_schema::model::partition::router::{PartitionKey, encode_all, to_datum, value_context};
+use rutile_schema::model::partition::{
+    PartitionDeclaration, PartitionFunctionInfo, PartitionInfo, PartitionInput, PartitionValue,
+    PartitionValues, Partitioning,
+};
+use rutile_schema::model::{ColumnId, TableInfo, engine};
 
 use super::comment::{self, warn_once};
 use super::{expression, partition_expr};

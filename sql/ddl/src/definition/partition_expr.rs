@@ -5,9 +5,9 @@ use rutile_expr::Expr;
 use rutile_expr::types::MysqlType;
 use rutile_expr::types::field_type::Family;
 
-use rutile_catalog::model::TableInfo;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{self, BinaryOp, Expr as E, IntervalUnit, UnaryOp};
+use rutile_schema::model::TableInfo;
 
 use super::expression;
 

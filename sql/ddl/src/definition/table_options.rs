@@ -2,11 +2,11 @@
 
 use rutile_expr::SqlMode;
 
-use rutile_catalog::model::{AUTO_ID_CACHE, PRE_SPLIT_REGIONS, engine};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTable, TableOption};
 use rutile_planner::context::VariableScope;
+use rutile_schema::model::{AUTO_ID_CACHE, PRE_SPLIT_REGIONS, engine};
 
 /// The parsed options of a table.
 #[derive(Debug, Default)]

@@ -3,8 +3,8 @@
 
 use rutile_expr::{EvalContext, SqlMode};
 
-use rutile_catalog::model::{ColumnDefault, ColumnInfo};
 use rutile_error::{Error, Result};
+use rutile_schema::model::{ColumnDefault, ColumnInfo};
 
 /// The origin of a column's definition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

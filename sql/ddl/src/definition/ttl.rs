@@ -1,10 +1,10 @@
 //! The table options for row expiry: `TTL`, `TTL_ENABLE`, `TTL_JOB_INTERVAL` and `REMOVE TTL`.
 
 use rutile_auth::{Privileges, SecurityContext};
-use rutile_catalog::model::{ColumnDefault, ColumnInfo, InfoSchema, TableInfo, TtlInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::TableOption;
 use rutile_parser::extension::Extension;
+use rutile_schema::model::{ColumnDefault, ColumnInfo, InfoSchema, TableInfo, TtlInfo};
 
 /// Applies the options to a table that has its final columns, and checks its TTL column. `old` is the table before
 /// ALTER TABLE.

@@ -13,13 +13,13 @@ use rutile_expr::{EvalContext, SqlMode};
 use super::progress::ProgressTracker;
 use rutile_auth::{AccountName, SecurityContext};
 use rutile_catalog::Catalog;
-use rutile_catalog::model::job::JobSettings;
 use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_catalog::statistics::Statistics;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Effects, ExecutionSettings, StatementContext, StatementTxn};
 use rutile_planner::context::{Environment, PlanSettings, VariableScope};
+use rutile_schema::model::job::JobSettings;
 
 /// The server resources that jobs use.
 #[derive(Clone)]

@@ -7,10 +7,10 @@ use rutile_client::{TxnMode, TxnOptions};
 
 use super::stages;
 use rutile_catalog::meta::Meta;
-use rutile_catalog::model::job::{ControlRequest, DdlJob, JobId, JobStage, JobState, JobWork};
 use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::JobAction;
+use rutile_schema::model::job::{ControlRequest, DdlJob, JobId, JobStage, JobState, JobWork};
 
 /// Submits a control request for all of the jobs, or for none if any rejects it.
 ///

@@ -17,10 +17,10 @@ use crate::backfill::subtasks::SubtaskExecutor;
 use rutile_catalog::ClusterTask;
 use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
-use rutile_catalog::model::job::{ControlRequest, DdlJob, JobId, JobProgress, JobStage, JobState};
-use rutile_catalog::model::{CatalogChange, TableChange, TableId, TableInfo, TableKey};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
+use rutile_schema::model::job::{ControlRequest, DdlJob, JobId, JobProgress, JobStage, JobState};
+use rutile_schema::model::{CatalogChange, TableChange, TableId, TableInfo, TableKey};
 
 /// Interval between checks for jobs without an owner.
 const TICK: Duration = Duration::from_millis(250);

@@ -29,16 +29,16 @@ use rutile_expr::context::WarningLevel;
 use rutile_proto::ids::Timestamp;
 use tokio::task::JoinHandle;
 
-use rutile_catalog::metadata_lock::{LockMode, LockRequest};
-use rutile_catalog::model::job::{DdlJob, Interruptions, JobId, JobStage, JobState, JobWork};
-use rutile_catalog::model::{CatalogChange, ColumnInfo, InfoSchema, SchemaState, TableId, TableInfo};
 use rutile_catalog::service::{IdAllocator, now_ms};
-use rutile_catalog::table::row;
 use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{AlterAction, JobAction};
 use rutile_parser::text::secrets::redact_start;
+use rutile_schema::model::job::{DdlJob, Interruptions, JobId, JobStage, JobState, JobWork};
+use rutile_schema::model::lock::{LockMode, LockRequest};
+use rutile_schema::model::{CatalogChange, ColumnInfo, InfoSchema, SchemaState, TableId, TableInfo};
+use rutile_schema::table::row;
 
 use super::alter::AlteredTable;
 use super::{locks, logging};

@@ -9,8 +9,8 @@ use rutile_proto::ids::Timestamp;
 use super::progress::ProgressTracker;
 use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
-use rutile_catalog::model::job::{DdlJob, JobId};
 use rutile_error::{Error, Result};
+use rutile_schema::model::job::{DdlJob, JobId};
 
 /// Time by which the job's service safe point outlives its server.
 const SAFE_POINT_TTL: Duration = Duration::from_secs(600);

@@ -12,9 +12,9 @@ use rutile_proto::key::KeyRange;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use rutile_catalog::model::TableId;
-use rutile_catalog::model::job::{Checkpoint, JobProgress, JobStage};
 use rutile_error::Result;
+use rutile_schema::model::TableId;
+use rutile_schema::model::job::{Checkpoint, JobProgress, JobStage};
 
 /// Maximum time before throttled work notices a new rate limit.
 const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -15,13 +15,13 @@ use tokio_util::sync::CancellationToken;
 use super::run::cancelled;
 use super::{kind, record};
 use rutile_catalog::metadata_lock::{LockSet, LockWait};
-use rutile_catalog::model::job::{ControlRequest, DdlJob, JobError, JobState};
-use rutile_catalog::model::{CatalogChange, SchemaState, TableInfo};
 use rutile_catalog::service::now_ms;
 use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::AlterAction;
+use rutile_schema::model::job::{ControlRequest, DdlJob, JobError, JobState};
+use rutile_schema::model::{CatalogChange, SchemaState, TableInfo};
 
 /// Polling interval for cancel requests.
 const TICK: Duration = Duration::from_millis(250);

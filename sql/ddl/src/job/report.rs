@@ -10,8 +10,8 @@ use super::context::JobHost;
 use super::ownership::JobOwnership;
 use super::progress::{ProgressTracker, StopReason};
 use rutile_catalog::meta;
-use rutile_catalog::model::job::{ControlRequest, DdlJob};
 use rutile_error::Result;
+use rutile_schema::model::job::{ControlRequest, DdlJob};
 
 /// Polling interval for control requests.
 const TICK: Duration = Duration::from_millis(250);

@@ -24,11 +24,7 @@ use crate::rebuild::{Copier, online};
 use crate::{backfill, locks, rebuild};
 use rutile_catalog::meta;
 use rutile_catalog::meta::replica::ReplicaAccess;
-use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest, LockSet, LockWait, Precedence};
-use rutile_catalog::model::job::{
-    ControlRequest, DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork,
-};
-use rutile_catalog::model::{CatalogChange, ForeignKeyInfo, InfoSchema, TableAccess};
+use rutile_catalog::metadata_lock::{LockOwner, LockSet, LockWait, Precedence};
 use rutile_catalog::schema_use::OlderUsers;
 use rutile_catalog::service::IdAllocator;
 use rutile_catalog::service::active_changes::ChangeGuard;
@@ -37,6 +33,11 @@ use rutile_catalog::statistics::worker::carry_over;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_schema::model::job::{
+    ControlRequest, DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork,
+};
+use rutile_schema::model::lock::{LockMode, LockRequest};
+use rutile_schema::model::{CatalogChange, ForeignKeyInfo, InfoSchema, TableAccess};
 
 /// Number of server failures without progress after which a job is rolled back, or paused if it no longer can be.
 pub const INTERRUPTIONS_MAX: u32 = 5;

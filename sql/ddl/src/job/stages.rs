@@ -9,8 +9,8 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::job::{JobStage, JobWork};
-use rutile_catalog::model::{ColumnDefault, ColumnInfo, ForeignKeyInfo, IndexInfo, SchemaState, TableInfo};
+use rutile_schema::model::job::{JobStage, JobWork};
+use rutile_schema::model::{ColumnDefault, ColumnInfo, ForeignKeyInfo, IndexInfo, SchemaState, TableInfo};
 
 /// The stages of an in-place change.
 const IN_PLACE: [JobStage; 7] = [

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
 use rutile_catalog::metadata_lock::LockOwner;
-use rutile_catalog::model::job::{DdlJob, JobStage, JobState, JobWork};
-use rutile_catalog::model::{
-    CatalogChange, DatabaseId, DatabaseInfo, ForeignKeyInfo, InfoSchema, SchemaState, TableAccess,
-    TableChange, TableId, TableInfo,
-};
 use rutile_catalog::schema_use::private_version;
 use rutile_catalog::service::definition_limits;
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
+use rutile_schema::model::job::{DdlJob, JobStage, JobState, JobWork};
+use rutile_schema::model::{
+    CatalogChange, DatabaseId, DatabaseInfo, ForeignKeyInfo, InfoSchema, SchemaState, TableAccess,
+    TableChange, TableId, TableInfo,
+};
 
 use super::stages::{self, definition, shows_target};
 use crate::definition::foreign_key;

@@ -13,13 +13,13 @@ use crate::alter;
 use crate::definition::create_table;
 use crate::definition::foreign_key::ForeignKeyContext;
 use crate::test_context;
-use rutile_catalog::model::job::{JobStage, JobWork};
-use rutile_catalog::model::{ColumnDefault, ColumnId, IndexId, TableId, TableInfo};
 use rutile_catalog::schema_use::{OlderUsers, SchemaUsers};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_one;
 use rutile_planner::binder;
+use rutile_schema::model::job::{JobStage, JobWork};
+use rutile_schema::model::{ColumnDefault, ColumnId, IndexId, TableId, TableInfo};
 
 fn work(create: &str, alter: &str) -> JobWork {
     let parse = |sql: &str| parse_one(sql.as_bytes(), ParseOptions::default()).expect(sql).statement;
@@ -169,7 +169,7 @@ struct Store {
 impl Store {
     fn read(&self, table: &TableInfo) -> Option<Vec<i64>> {
         let row = self.row.as_ref()?;
-        let value = |column: &rutile_catalog::model::ColumnInfo| {
+        let value = |column: &rutile_schema::model::ColumnInfo| {
             row.get(&column.id).copied().unwrap_or(origin(&column.origin_default))
         };
         Some(table.columns.iter().map(value).collect())
@@ -195,7 +195,7 @@ impl Store {
             }
         }
         store.row = value.map(|value| {
-            let column_value = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| {
+            let column_value = |(offset, column): (usize, &rutile_schema::model::ColumnInfo)| {
                 if column.state.is_public() {
                     value
                 } else {

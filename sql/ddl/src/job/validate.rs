@@ -4,11 +4,11 @@ use rutile_client::{ScanOptions, Snapshot};
 use rutile_proto::key::KeyRange;
 
 use super::progress::ProgressTracker;
-use rutile_catalog::model::{InfoSchema, TableId, TableInfo};
-use rutile_catalog::table::foreign_key::{Parent, ParentKey, missing_parent_error};
-use rutile_catalog::table::{Row, row};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_schema::model::{InfoSchema, TableId, TableInfo};
+use rutile_schema::table::foreign_key::{Parent, ParentKey, missing_parent_error};
+use rutile_schema::table::{Row, row};
 
 /// Checks that every row has its parents, and returns the number of rows.
 ///

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use rutile_catalog::model::job::JobWork;
+use rutile_schema::model::job::JobWork;
 
 /// The length of a rebuild's first attempt, and the amount by which each further one is longer.
 const REBUILD_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);

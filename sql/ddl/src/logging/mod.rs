@@ -20,15 +20,15 @@ mod tests;
 mod text;
 
 use rutile_auth::AccountName;
-use rutile_catalog::model::{
-    CatalogChange, IndexInfo, IndexKind, InfoSchema, LoggedStatement, TableInfo, TableKind,
-};
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_expr::types::{Charset, Collation};
 use rutile_parser::ast::quote_name;
 use rutile_parser::lexer::Tok;
 use rutile_planner::context::VariableScope;
+use rutile_schema::model::{
+    CatalogChange, IndexInfo, IndexKind, InfoSchema, LoggedStatement, TableInfo, TableKind,
+};
 
 pub(crate) use self::definitions::without_definer_rights;
 use self::text::StatementText;

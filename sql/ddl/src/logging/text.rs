@@ -4,7 +4,6 @@ use std::ops::{Deref, Range};
 
 use rutile_auth::{AccountName, AccountSet, AuthPlugin, SecurityContext};
 use rutile_catalog::display::describe::quote;
-use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AccountRef, AuthOption, Grant, GrantLevel, Statement, quote_name};
 use rutile_parser::extension::Extension;
@@ -13,6 +12,7 @@ use rutile_parser::text::editor::TokenEditor;
 use rutile_parser::{
     ParseOptions, as_of_clause_len, consumed_text, extension_statements, keywords, parse_one,
 };
+use rutile_schema::model::InfoSchema;
 
 const VERBS: [&str; 5] = ["CREATE", "ALTER", "DROP", "RECOVER", "FLASHBACK"];
 const OBJECTS: [&str; 10] =

@@ -18,15 +18,15 @@ use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, ValueCharge
 use rutile_proto::key::KeyRange;
 
 use rutile_catalog::auto_id;
-use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
-use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
-use rutile_catalog::table::{Handle, Row, constraint, index, index_kind, row};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_planner::binder::{bind_defaults, bind_rules};
 use rutile_planner::context::RowRules;
+use rutile_schema::model::job::DdlAlgorithm;
+use rutile_schema::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
+use rutile_schema::table::constraint::{ColumnSlot, RowContext};
+use rutile_schema::table::{Handle, Row, constraint, index, index_kind, row};
 
-use super::alter::algorithm::DdlAlgorithm;
 use super::job::progress::ProgressTracker;
 
 /// Rows in the first transaction, before their size is known.

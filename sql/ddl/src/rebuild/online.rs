@@ -25,13 +25,13 @@ use rutile_client::{KvPair, ScanOptions, Snapshot, TxnMode, TxnOptions};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 
-use rutile_catalog::model::{HandleKind, TableId, TableInfo};
-use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::ingest::SstIngester;
 use rutile_executor::bulk::run_in_background;
 use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};
 use rutile_executor::context::StatementContext;
+use rutile_schema::model::{HandleKind, TableId, TableInfo};
+use rutile_schema::table::{index, row};
 
 use super::{BATCH_BYTES, Copier, CopyResult, EncodedPair};
 use crate::backfill;

@@ -12,13 +12,13 @@ use crate::instance::kill::KillRequest;
 use crate::runner::Frame;
 use crate::show::{self, ShowResult};
 use rutile_catalog::meta::task::BackgroundTask;
-use rutile_catalog::model::TableKind;
 use rutile_catalog::service::upgrade;
 use rutile_ddl::job::control;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::{string, uint};
 use rutile_parser::ast::{Admin, Backup, BackupAction, Kill, ObjectName};
+use rutile_schema::model::TableKind;
 
 const NOTE_CHARS_MAX: usize = 500;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::Caller;
 use crate::instance::now_micros;
-use rutile_catalog::model::binding::{Binding, Bindings, plain_digest};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{BindingAction, BindingStatement};
+use rutile_schema::model::binding::{Binding, Bindings, plain_digest};
 
 pub(crate) async fn bind(caller: &mut Caller<'_>, bind: &BindingStatement) -> Result<()> {
     let options = caller.frame.settings().parse;

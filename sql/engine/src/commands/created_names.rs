@@ -6,9 +6,10 @@
 
 use std::collections::HashSet;
 
-use rutile_catalog::model::{InfoSchema, NameCase};
 use rutile_error::{Error, Result};
+use rutile_parser::NameCase;
 use rutile_parser::ast::{ObjectName, Statement, ViewAction};
+use rutile_schema::model::InfoSchema;
 
 /// The tables, views and databases that a session has created, as it wrote their names.
 #[derive(Default)]

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges};
-use rutile_catalog::model::TableKey;
 use rutile_catalog::service::liveness;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{self, Statement};
+use rutile_schema::model::TableKey;
 
 use super::{Caller, OkInfo, QueryResult, table_locks};
 use crate::runner::{StatementRequest, authorize, planning};

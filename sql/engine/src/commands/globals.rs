@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use rutile_auth::{AccountName, GlobalPrivilege as Global};
-use rutile_catalog::metadata_lock::LockRequest;
-use rutile_catalog::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::types::Datum;
 use rutile_parser::ast::VarScope;
+use rutile_schema::model::lock::LockRequest;
+use rutile_schema::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE};
 
 use super::{Caller, audit, set, table_locks};
 use crate::instance::Modes;

@@ -16,11 +16,7 @@ use super::analyze::{TableMessages, output};
 use super::{Caller, QueryResult, analyze};
 use crate::runner::{StatementRequest, planning};
 use crate::show::ShowResult;
-use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::statistics::build::HistogramRequests;
-use rutile_catalog::table::index::index_range;
-use rutile_catalog::table::index_kind::{self, EntryBuffer};
-use rutile_catalog::table::row;
 use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
@@ -29,6 +25,10 @@ use rutile_parser::ast::{
     Admin, AlterTable, MaintenanceOp, ObjectName, PartitionNames, Statement, quote_name,
 };
 use rutile_parser::{ParseOptions, parse_one};
+use rutile_schema::model::{IndexInfo, TableInfo, TableKind};
+use rutile_schema::table::index::index_range;
+use rutile_schema::table::index_kind::{self, EntryBuffer};
+use rutile_schema::table::row;
 
 /// Runs a table maintenance statement other than CHECKSUM TABLE.
 pub(crate) async fn maintain(

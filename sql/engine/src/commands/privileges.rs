@@ -2,7 +2,6 @@
 
 use crate::runner::Frame;
 use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges, SecurityContext};
-use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     Admin, AlterAction, AlterTable, Backup, BackupAction, BackupObjects, BinlogStatement, CloneObjects,
@@ -11,6 +10,7 @@ use rutile_parser::ast::{
     TableConstraint, TableLockType, Undo, ViewAction,
 };
 use rutile_planner::plan::privileges::needs_privileges;
+use rutile_schema::model::InfoSchema;
 
 /// Variables whose session value can only be set by a privileged account.
 const RESTRICTED_VARIABLES: &[&str] = &[

@@ -2,15 +2,15 @@
 
 use rutile_catalog::Catalog;
 use rutile_catalog::meta::replica::{self as records, ReplicaAccess};
-use rutile_catalog::model::InfoSchema;
-use rutile_catalog::model::replica::{
-    BinlogPosition, Hold, Password, ReplicaJob, ReplicaState, ReplicaStatus, is_system_database,
-};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{string, uint};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_parser::ast::{ReplicaStatement, ShowTarget, SourceOption};
+use rutile_schema::model::InfoSchema;
+use rutile_schema::model::replica::{
+    BinlogPosition, Hold, Password, ReplicaJob, ReplicaState, ReplicaStatus, is_system_database,
+};
 
 use super::Caller;
 use crate::replica::{self, change_job};

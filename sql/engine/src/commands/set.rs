@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use rutile_base::checkpoint::checkpoint;
-use rutile_catalog::model::resource_group::are_account_limits_enabled;
 use rutile_expr::SqlMode;
 use rutile_expr::context::{Warning, WarningLevel};
 use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType};
+use rutile_schema::model::resource_group::are_account_limits_enabled;
 
 use super::{Caller, globals, privileges, transaction};
 use crate::runner::Frame;

@@ -2,9 +2,6 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{ColumnId, ColumnInfo, HandleKind, IndexColumnInfo, IndexInfo};
-use rutile_catalog::table::constraint::{self, ColumnSlot};
-use rutile_catalog::table::{Handle, index};
 use rutile_ddl::definition::column::strict_context;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -13,6 +10,9 @@ use rutile_executor::system_tables::uint;
 use rutile_expr::EvalContext;
 use rutile_expr::types::{Datum, FieldType};
 use rutile_parser::ast::{SplitPoints, SplitTable};
+use rutile_schema::model::{ColumnId, ColumnInfo, HandleKind, IndexColumnInfo, IndexInfo};
+use rutile_schema::table::constraint::{self, ColumnSlot};
+use rutile_schema::table::{Handle, index};
 
 use super::{Caller, QueryResult};
 use crate::show::ShowResult;

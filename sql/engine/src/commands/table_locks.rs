@@ -10,16 +10,19 @@ use crate::runner::{StatementRequest, authorize};
 use crate::transaction::OpenTransaction;
 use crate::transaction::explicit_locks::{ExplicitLocks, check_locked};
 use rutile_auth::Privileges;
-use rutile_catalog::metadata_lock::{LockKey, LockMode, LockOwner, LockRequest, LockWait, RowChanges};
-use rutile_catalog::model::{InfoSchema, NameCase, TableInfo, TableKind};
+use rutile_catalog::metadata_lock::{LockOwner, LockWait};
 use rutile_catalog::service::liveness::StatementFence;
 use rutile_ddl::locks::{self, Batch, OnDeadlock};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_parser::NameCase;
 use rutile_parser::ast::{
     AlterAction, FlushTarget, Ident, ObjectName, PartitionAction, Statement, TableConstraint, TableLockType,
 };
 use rutile_planner::binder;
+use rutile_schema::model::implied_locks::RowChanges;
+use rutile_schema::model::lock::{LockKey, LockMode, LockRequest};
+use rutile_schema::model::{InfoSchema, TableInfo, TableKind};
 
 /// Takes the metadata locks of a statement that has no plan. Returns its context, which holds them and has the schema
 /// from after the wait, and the fence that keeps the statement from changing the catalog once they are lost.
@@ -359,7 +362,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
             )?;
             return Ok(());
         }
-        Statement::DropProgram { kind: rutile_catalog::model::ProgramKind::Trigger, name, .. } => {
+        Statement::DropProgram { kind: rutile_parser::ast::ProgramKind::Trigger, name, .. } => {
             let database = ctx.database_of(name)?;
             if let Some(table) = rutile_ddl::trigger::table_of(&ctx.schema, database, &name.name) {
                 check_locked(locks, case, database, &table.name, true)?;

@@ -13,10 +13,10 @@ use crate::transaction::xa::{XaBranch, XaState};
 use crate::xa::AttachedBranch;
 use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::service::commit_gate::SchemaGate;
-use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{AccountLimit, Xa, XaStartOption, Xid};
+use rutile_schema::system_schema::text;
 
 /// The error for a statement that needs a branch when the session has none.
 const NO_BRANCH: Error = Error::XaWrongState { state: "NON-EXISTING" };

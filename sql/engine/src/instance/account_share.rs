@@ -11,11 +11,11 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use rutile_auth::AccountName;
 use rutile_base::MemoryBudget;
-use rutile_catalog::model::resource_group::{AccountLimits, are_account_limits_enabled};
 use rutile_client::clock;
 use rutile_error::{Error, Result};
 use rutile_executor::context::MemoryQueue;
 use rutile_parser::ast::AccountLimit;
+use rutile_schema::model::resource_group::{AccountLimits, are_account_limits_enabled};
 
 use super::Instance;
 use super::input_window::InputWindow;

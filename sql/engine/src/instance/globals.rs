@@ -9,12 +9,12 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rutile_catalog::Catalog;
-use rutile_catalog::model::variables::{PARTIAL_REVOKES, StoredVariables};
 use rutile_catalog::service::definition_limits::{self, DefinitionLimits};
 use rutile_catalog::service::system_zone;
 use rutile_error::Result;
 use rutile_expr::TimeZone;
 use rutile_monitor::slow_log::SlowLogSettings;
+use rutile_schema::model::variables::{PARTIAL_REVOKES, StoredVariables};
 
 use super::{Instance, VERSION, VERSION_COMMENT};
 use crate::config::Config;

@@ -59,7 +59,6 @@ use crate::xa::XaManager;
 use rutile_auth::{AccountName, GlobalPrivilege as Global, SecurityContext};
 use rutile_binlog::service::Binlog;
 use rutile_catalog::Catalog;
-use rutile_catalog::model::job::JobState;
 use rutile_catalog::statistics::Statistics;
 use rutile_catalog::statistics::worker::AutoAnalyze;
 use rutile_error::{Error, Result};
@@ -70,6 +69,7 @@ use rutile_monitor::events::SessionStatus;
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
 use rutile_planner::plan::Plan;
+use rutile_schema::model::job::JobState;
 
 /// Server version string: the compatible MySQL version followed by the Rutile version.
 pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));

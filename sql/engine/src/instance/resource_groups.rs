@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use rutile_auth::AccountName;
 use rutile_base::{MemoryBudget, cpu};
-use rutile_catalog::model::resource_group::{BACKGROUND_KEY, DEFAULT_KEY, ResourceGroup, group_key};
 use rutile_error::{Error, Result};
 use rutile_executor::context::MemoryQueue;
 use rutile_parser::ast::{AccountLimit, QueryLimit, RunawayAction};
+use rutile_schema::model::resource_group::{BACKGROUND_KEY, DEFAULT_KEY, ResourceGroup, group_key};
 use serde::{Deserialize, Serialize};
 
 use super::Instance;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use rutile_catalog::model::TableId;
 use rutile_expr::IoTarget;
 use rutile_monitor::activity::{Activity, Actor};
 use rutile_monitor::status::{Counter, StatusCounters, TableIoCounts};
+use rutile_schema::model::TableId;
 
 use super::Instance;
 use super::connection::ConnectionHandle;

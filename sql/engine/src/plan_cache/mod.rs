@@ -29,7 +29,6 @@ use rutile_base::memory;
 use self::cached_plan::CachedPlan;
 use self::dependencies::Conditions;
 use crate::variables::SessionSettings;
-use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::operator::scan::point_read::PointRead;
@@ -40,6 +39,7 @@ use rutile_parser::ast::{Insert, InsertSource, IntoClause, SetVar, Statement};
 use rutile_parser::text::shape::{ArgumentKind, Shape};
 use rutile_planner::binder::generic::ShapedText;
 use rutile_planner::plan::Plan;
+use rutile_schema::model::InfoSchema;
 
 /// Maximum estimated memory of the cache.
 const CACHE_BYTES_MAX: usize = 128 << 20;

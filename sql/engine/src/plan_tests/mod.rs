@@ -11,7 +11,6 @@ use std::sync::Arc;
 use rutile_expr::types::{Collation, FieldType};
 
 use crate::test_context::context;
-use rutile_catalog::model::{TableId, TableInfo};
 use rutile_error::Result;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast;
@@ -19,6 +18,7 @@ use rutile_parser::parse_first;
 use rutile_planner::binder::plan;
 use rutile_planner::plan::explain::describe;
 use rutile_planner::plan::explain_format::node_rows;
+use rutile_schema::model::{TableId, TableInfo};
 
 pub(crate) fn parse(sql: &str) -> Result<(ast::Statement, usize)> {
     parse_first(sql.as_bytes(), ParseOptions::default()).map(|parsed| (parsed.statement, parsed.params))

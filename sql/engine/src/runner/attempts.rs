@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rutile_catalog::metadata_lock::LockSet;
-use rutile_catalog::model::TableId;
 use rutile_catalog::schema_use::SchemaPin;
 use rutile_client::{Transaction, TxnMode};
 use rutile_error::{Error, Result};
@@ -15,6 +14,7 @@ use rutile_expr::context::UserVarValues;
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::logical::LockClause;
 use rutile_planner::plan::{Plan, PlanProperties};
+use rutile_schema::model::TableId;
 use tokio_util::sync::CancellationToken;
 
 use super::locks::Blocker;

@@ -2,10 +2,10 @@
 //! the plan came from, because cached plans are shared between accounts and outlive changes of roles and locks.
 
 use rutile_auth::{AccountName, Privileges, SecurityContext};
-use rutile_catalog::metadata_lock::LockKey;
-use rutile_catalog::model::TableKind;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::{Plan, PlanBody, RoutineUse, privileges};
+use rutile_schema::model::TableKind;
+use rutile_schema::model::lock::LockKey;
 
 use super::{Frame, past_access};
 use crate::instance::Instance;

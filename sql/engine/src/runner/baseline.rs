@@ -16,7 +16,6 @@ use tokio_util::sync::CancellationToken;
 use super::{Frame, Runner, StatementRequest, planning};
 use crate::instance::Counters;
 use crate::plan_cache::baseline::{Baseline, BaselineStatus, SharedBaseline};
-use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext, StatementTxn};
 use rutile_monitor::Execution;
@@ -24,6 +23,7 @@ use rutile_parser::Digest;
 use rutile_parser::ast::Statement;
 use rutile_planner::plan::explain::{ExplainNode, describe};
 use rutile_planner::plan::{Plan, PlanBody};
+use rutile_schema::model::{TableInfo, TableKind};
 
 /// Number of times the new statistics must yield the same plan before they replace the baseline statistics.
 const MATCHES_TO_ACCEPT: u32 = 10;

@@ -11,7 +11,6 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::schema_use::{SchemaPin, TouchedTables};
 use rutile_catalog::service::SchemaLease;
 use rutile_catalog::{Catalog, gc};
@@ -19,6 +18,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::{Plan, PlanProperties};
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::{TableInfo, TableKind};
 
 use super::Runner;
 

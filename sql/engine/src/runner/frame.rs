@@ -20,7 +20,6 @@ use crate::instance::{Instance, VERSION, now_micros};
 use crate::transaction::TransactionState;
 use crate::variables::{SessionSettings, SessionVariables};
 use rutile_catalog::metadata_lock::LockOwner;
-use rutile_catalog::model::{InfoSchema, StoredProgram, TableId};
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_executor::context::{
     Effects, ExecutionSettings, PastReads, Programs, StatementContext, StatementTxn,
@@ -30,6 +29,7 @@ use rutile_monitor::statements::Summary;
 use rutile_parser::NameCase;
 use rutile_parser::ast::{AssignmentTarget, BodyKind};
 use rutile_planner::plan::Plan;
+use rutile_schema::model::{InfoSchema, StoredProgram, TableId};
 
 /// The environment in which a sequence of statements runs: whose privileges apply, which variables are
 /// visible, where diagnostics go, and what cancels them. A session has one frame for the client's statements, and

@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use rutile_auth::{Account, AccountName, AccountSet, GlobalPrivilege as Global, Privileges, SecurityContext};
-use rutile_catalog::model::binding::Bindings;
 use rutile_error::{Error, Result};
 use rutile_executor::into_file;
 use rutile_expr::context::{ServerContext, Warning};
@@ -17,6 +16,7 @@ use rutile_expr::types::{Datum, FieldType};
 use rutile_monitor::status;
 use rutile_planner::context::{Environment, VariableScope};
 use rutile_planner::plan::Plan;
+use rutile_schema::model::binding::Bindings;
 
 use super::binlog::{GTID_EXECUTED, binlog_variable};
 use super::state::SessionState;

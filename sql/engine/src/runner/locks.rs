@@ -6,14 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet, LockWait, Precedence, RowChanges};
-use rutile_catalog::model::{InfoSchema, TableAccess, TableChange, TableInfo};
+use rutile_catalog::metadata_lock::{LockSet, LockWait, Precedence};
 use rutile_catalog::schema_use::TouchedTables;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::EvalContext;
 use rutile_parser::ast::{LockStrength, Locking, ObjectReference, Statement};
 use rutile_planner::plan::{Plan, PlanBody};
+use rutile_schema::model::implied_locks::RowChanges;
+use rutile_schema::model::lock::{LockMode, LockRequest};
+use rutile_schema::model::{InfoSchema, TableAccess, TableChange, TableInfo};
 
 use super::{Frame, Runner, Source};
 use crate::transaction::{OpenTransaction, TransactionState};

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use rutile_catalog::history::{History, format_timestamp};
-use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_client::Client;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{PastTime, StatementContext};
@@ -15,6 +14,7 @@ use rutile_expr::types::Datum;
 use rutile_planner::binder::evaluate_time;
 use rutile_planner::plan::{AsOf, Plan};
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::{TableInfo, TableKind};
 
 use super::{Frame, past_access};
 

@@ -8,10 +8,10 @@
 //!   view or routine, for use on the present rows.
 
 use rutile_auth::{AccountName, Privileges, SecurityContext};
-use rutile_catalog::model::{InfoSchema, StoredProgram, TableKind};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::privileges::check_present_names;
 use rutile_planner::plan::{Plan, TableUse};
+use rutile_schema::model::{InfoSchema, StoredProgram, TableKind};
 
 use super::Frame;
 use crate::transaction::TransactionState;

@@ -12,14 +12,14 @@
 //! from both, but fenced.
 
 use rutile_catalog::meta::replica::ReplicaAccess;
-use rutile_catalog::model::InfoSchema;
-use rutile_catalog::model::replica::{BinlogPosition, POSITION_VARIABLE};
 use rutile_client::Transaction;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::{Plan, TableUse};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 use rutile_proto::reserved;
+use rutile_schema::model::InfoSchema;
+use rutile_schema::model::replica::{BinlogPosition, POSITION_VARIABLE};
 
 use super::{Frame, Identity};
 use crate::transaction::OpenTransaction;

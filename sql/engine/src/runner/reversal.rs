@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use rutile_auth::Privileges;
-use rutile_catalog::model::InfoSchema;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::writer::reversal::{ChangedTable, Obstacle, Reversal};
 use rutile_parser::ast::{Expr, Literal, Statement};
 use rutile_planner::binder;
 use rutile_planner::plan::{Plan, PlanProperties, TableUse};
+use rutile_schema::model::InfoSchema;
 
 /// Returns the obstacle if a table does not have the definition in `schema` that it had at the commit.
 pub(crate) fn changed_definition(changed: &ChangedTable, schema: &InfoSchema) -> Option<Obstacle> {

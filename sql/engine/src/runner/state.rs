@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use rutile_auth::AccountName;
 use rutile_base::{MemoryTracker, Reservation};
-use rutile_catalog::model::binding::Bindings;
 use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_error::{Error, Result};
 use rutile_expr::context::{Warning, WarningLevel};
 use rutile_planner::context::VariableScope;
+use rutile_schema::model::binding::Bindings;
 
 use super::binlog::{GTID_EXECUTED, GtidExecuted, binlog_variable};
 use crate::instance::connection::{ConnectionHandle, InspectedSession};

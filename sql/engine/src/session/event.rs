@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use rutile_auth::AccountName;
-use rutile_catalog::model::StoredProgram;
 use rutile_error::Result;
+use rutile_schema::model::StoredProgram;
 use tokio_util::sync::CancellationToken;
 
 use super::{Login, ResultSink, Session};

@@ -25,7 +25,6 @@ use mysql_common::constants::StatusFlags;
 use parking_lot::{Mutex, RwLock};
 use rutile_auth::{AccountName, Grants};
 use rutile_base::{MemoryTracker, Reservation};
-use rutile_catalog::model::TableInfo;
 use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
@@ -35,6 +34,7 @@ use rutile_expr::types::Collation;
 use rutile_monitor::Execution;
 use rutile_monitor::status::Counter;
 use rutile_parser::ast::{ObjectName, Statement};
+use rutile_schema::model::TableInfo;
 
 use self::named_locks::SessionLocks;
 use crate::commands::audit::Audit;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rutile_auth::AccountName;
 use rutile_base::cpu;
-use rutile_catalog::model::TableInfo;
 use rutile_client::TxnMode;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -16,6 +15,7 @@ use rutile_expr::Time;
 use rutile_parser::{ParseOptions, parse_one};
 use rutile_planner::binder::bind_rules;
 use rutile_planner::plan::dml::ExpiredRows;
+use rutile_schema::model::TableInfo;
 
 use super::{Login, QueryResult, Session, StatementRequest};
 use crate::instance::Instance;

@@ -3,9 +3,9 @@
 use rutile_expr::types::Collation;
 
 use super::result::ShowResult;
-use rutile_catalog::model::binding::Binding;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, string};
+use rutile_schema::model::binding::Binding;
 
 const TITLES: &str = "Original_sql:text Bind_sql:text Default_db:64 Status:16 Create_time Update_time Charset:64 Collation:64 Source:16 \
                       Sql_digest:64";

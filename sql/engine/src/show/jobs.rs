@@ -6,11 +6,11 @@ use rutile_proto::ids::Timestamp;
 
 use super::result::ShowResult;
 use rutile_catalog::meta;
-use rutile_catalog::model::SchemaState;
-use rutile_catalog::model::job::{DdlJob, JobProgress, ProgressReport};
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, opt_string, string, uint};
+use rutile_schema::model::SchemaState;
+use rutile_schema::model::job::{DdlJob, JobProgress, ProgressReport};
 
 /// Default number of finished jobs to show.
 const FINISHED_JOBS_DEFAULT: u64 = 10;

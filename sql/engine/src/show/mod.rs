@@ -182,8 +182,7 @@ fn resolve_database(name: Option<&String>, ctx: &StatementContext) -> Result<Str
 fn resolve_table<'a>(
     name: &ObjectName,
     ctx: &'a StatementContext,
-) -> Result<(&'a rutile_catalog::model::DatabaseEntry, &'a std::sync::Arc<rutile_catalog::model::TableInfo>)>
-{
+) -> Result<(&'a rutile_schema::model::DatabaseEntry, &'a std::sync::Arc<rutile_schema::model::TableInfo>)> {
     let database = resolve_database(name.schema.as_ref(), ctx)?;
     let missing = || Error::NoSuchTable { db: database.clone(), table: name.name.clone() };
     let entry = ctx.schema.database(&database).ok_or_else(missing)?;

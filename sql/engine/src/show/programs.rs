@@ -9,11 +9,11 @@ use super::tables::shown_charset;
 use super::{ShowResult, resolve_database};
 use rutile_auth::Privileges;
 use rutile_catalog::display::programs::create;
-use rutile_catalog::model::{ProgramKind, StoredProgram};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{opt_string, programs, string};
-use rutile_parser::ast::ObjectName;
+use rutile_parser::ast::{ObjectName, ProgramKind};
+use rutile_schema::model::StoredProgram;
 
 /// The last columns of every listing, in the notation of [`listing`].
 const CREATION_CONTEXT: &str =

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use rutile_catalog::model::{HandleKind, TableId, TableInfo};
-use rutile_catalog::table::{Handle, row};
 use rutile_client::pd_client::RegionAndLeader;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
@@ -12,6 +10,8 @@ use rutile_executor::system_tables::{string, uint};
 use rutile_expr::types::Datum;
 use rutile_parser::ast::RegionScope;
 use rutile_proto::codec;
+use rutile_schema::model::{HandleKind, TableId, TableInfo};
+use rutile_schema::table::{Handle, row};
 
 use super::result::ShowResult;
 

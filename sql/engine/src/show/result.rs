@@ -2,12 +2,12 @@
 
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 
-use rutile_catalog::system_schema::text;
 use rutile_error::Result;
 use rutile_executor::context::{Output, ResultRows};
 use rutile_executor::system_tables::batch;
 use rutile_parser::ast::{ColumnName, Expr, Literal, ShowFilter, ShowTarget, Statement};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
+use rutile_schema::system_schema::text;
 
 /// Default length of a text column, in characters.
 const TEXT_LENGTH: u32 = 1024;

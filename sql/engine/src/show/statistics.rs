@@ -5,14 +5,14 @@ use std::sync::Arc;
 use rutile_expr::types::{Datum, FieldType};
 
 use super::result::ShowResult;
-use rutile_catalog::model::{TableInfo, TableKind};
-use rutile_catalog::statistics::TableStats;
-use rutile_catalog::system_schema::name_collation;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, select_tables, string, uint};
 use rutile_parser::ast::Statement;
 use rutile_planner::binder;
+use rutile_schema::model::{TableInfo, TableKind};
+use rutile_schema::statistics::TableStats;
+use rutile_schema::system_schema::name_collation;
 
 /// Creates a result whose first two columns are the names of a database and a table.
 fn empty_result(titles: &str, ctx: &StatementContext) -> ShowResult {

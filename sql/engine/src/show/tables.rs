@@ -10,18 +10,18 @@ use super::result::ShowResult;
 use rutile_auth::pattern;
 use rutile_catalog::display::{describe, show_create};
 use rutile_catalog::estimate::Detail;
-use rutile_catalog::model::{NameCase, TableInfo, TableKind, is_plain_name};
-use rutile_catalog::system_schema::{name_collation, text};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables;
 use rutile_executor::system_tables::{datetime_from_ms, string, uint};
-use rutile_parser::ParseOptions;
 use rutile_parser::ast::ObjectName;
 use rutile_parser::keywords;
 use rutile_parser::text::charset::survives_encoding;
 use rutile_parser::text::editor::TokenEditor;
+use rutile_parser::{NameCase, ParseOptions};
 use rutile_planner::binder;
+use rutile_schema::model::{TableInfo, TableKind, is_plain_name};
+use rutile_schema::system_schema::{name_collation, text};
 
 /// Appends the LIKE pattern to a column title.
 fn title(base: String, pattern: Option<String>) -> String {

@@ -1,10 +1,11 @@
 //! The metadata locks that a session holds beyond its transaction: those of LOCK TABLES, FLUSH TABLES WITH READ LOCK and
 //! LOCK INSTANCE FOR BACKUP.
 
-use rutile_catalog::metadata_lock::{LockKey, LockMode, LockOwner, LockRequest, LockSet};
+use rutile_catalog::metadata_lock::{LockOwner, LockSet};
 use rutile_catalog::service::liveness::LeasedLock;
 use rutile_error::{Error, Result};
 use rutile_parser::NameCase;
+use rutile_schema::model::lock::{LockKey, LockMode, LockRequest};
 
 /// The locks of one such statement. A session that loses them is disconnected.
 pub struct ExplicitLocks {

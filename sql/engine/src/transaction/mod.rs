@@ -20,18 +20,18 @@ use crate::variables::SessionSettings;
 use crate::xa::BranchWork;
 use rutile_catalog::Catalog;
 use rutile_catalog::history::History;
-use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockSet};
-use rutile_catalog::model::{InfoSchema, TableInfo};
+use rutile_catalog::metadata_lock::{LockOwner, LockSet};
 use rutile_catalog::schema_use::{TouchedTables, TransactionSchema};
 use rutile_catalog::service::SchemaLease;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::service::liveness::LeasedLocks;
-use rutile_catalog::statistics::TableDelta;
 use rutile_error::{Error, Result};
 use rutile_executor::bulk;
 use rutile_executor::context::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_executor::writer::duplicate_key_error;
 use rutile_planner::plan::Plan;
+use rutile_schema::model::lock::LockMode;
+use rutile_schema::model::{InfoSchema, TableDelta, TableInfo};
 
 /// The transactional state of a session, which all of its frames share.
 #[derive(Default)]

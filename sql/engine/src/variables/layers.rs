@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rutile_catalog::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE, StoredVariables};
 use rutile_error::{Error, Result};
 use rutile_expr::types::{Datum, SystemZone};
+use rutile_schema::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE, StoredVariables};
 
 use super::definitions::{Scopes, Variable, VariableKind};
 use super::{VariableValue, VariableValues, coerce, default_of, lookup, value_by_name, with_dependents};

@@ -15,12 +15,12 @@ use rutile_expr::types::cipher::CipherMode;
 use rutile_expr::types::{Charset, Collation, Datum, FieldType, Locale, SystemZone, TimeZone};
 
 use self::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
-use rutile_catalog::model::engine;
-use rutile_catalog::model::variables::SYSTEM_TIME_ZONE;
 use rutile_error::{Error, Result};
 use rutile_executor::context::IsolationLevel;
 use rutile_parser::{NameCase, ParseOptions};
 use rutile_planner::context::{FastPaths, PlanSettings, VariableScope};
+use rutile_schema::model::engine;
+use rutile_schema::model::variables::SYSTEM_TIME_ZONE;
 
 /// A variable's value.
 #[derive(Debug, Clone, PartialEq)]

@@ -30,13 +30,13 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::recovery::Backlog;
 use rutile_catalog::meta::prepared::{self, BranchState, PreparedBranch};
-use rutile_catalog::model::TableId;
 use rutile_catalog::peers::PeerRequest;
 use rutile_catalog::service::commit_gate::SchemaGate;
-use rutile_catalog::statistics::{Statistics, TableDelta};
+use rutile_catalog::statistics::Statistics;
 use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Xid;
+use rutile_schema::model::{TableDelta, TableId};
 
 /// Maximum number of attempts to change a record that others change too.
 const ATTEMPTS_MAX: usize = 20;

@@ -12,9 +12,9 @@ use rutile_proto::key::KeyRange;
 use super::load::split_row_number;
 use super::sort::{MergeIterator, SortedSource};
 use crate::key_set::KeySet;
-use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::{index, row};
 
 /// Maximum number of duplicates reported in warnings. The rest are only counted.
 const REPORTED_MAX: usize = 1024;

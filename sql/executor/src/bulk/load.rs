@@ -29,11 +29,11 @@ use super::{Priority, duplicates, publish, spill, try_buffer};
 use crate::context::StatementContext;
 use crate::writer::decode_index_id;
 use rutile_catalog::Catalog;
-use rutile_catalog::model::{IndexInfo, TableId, TableInfo, TableKind};
-use rutile_catalog::table::index_kind::{self, EntryBuffer};
-use rutile_catalog::table::row::PREFIX_LEN;
-use rutile_catalog::table::{Handle, Row, row};
 use rutile_error::{Error, Result};
+use rutile_schema::model::{IndexInfo, TableId, TableInfo, TableKind};
+use rutile_schema::table::index_kind::{self, EntryBuffer};
+use rutile_schema::table::row::PREFIX_LEN;
+use rutile_schema::table::{Handle, Row, row};
 
 /// Number of rows encoded per batch.
 const BATCH_ROWS: usize = 4096;

@@ -11,10 +11,11 @@ use rutile_client::{ScanOptions, Snapshot};
 use crate::context::StatementContext;
 use rutile_catalog::Catalog;
 use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
-use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet, LockWait, Precedence};
-use rutile_catalog::model::{CatalogChange, DatabaseInfo, InfoSchema, LoggedStatement, TableInfo};
-use rutile_catalog::table::row;
+use rutile_catalog::metadata_lock::{LockSet, LockWait, Precedence};
 use rutile_error::{Error, Result};
+use rutile_schema::model::lock::{LockMode, LockRequest};
+use rutile_schema::model::{CatalogChange, DatabaseInfo, InfoSchema, LoggedStatement, TableInfo};
+use rutile_schema::table::row;
 
 /// Time for which one request for the exclusive lock holds up other statements. It is below the smallest
 /// `lock_wait_timeout`, so none of them times out.

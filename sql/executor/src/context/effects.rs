@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use rutile_catalog::model::TableId;
-use rutile_catalog::statistics::TableDelta;
+use rutile_schema::model::{TableDelta, TableId};
 
 /// The effects of a statement, for its OK packet and for `ROW_COUNT()`, `LAST_INSERT_ID()` and
 /// `FOUND_ROWS()`.

@@ -40,10 +40,9 @@ pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_catalog::Catalog;
 use rutile_catalog::history::History;
 use rutile_catalog::metadata_lock::{LockSet, LockWait, Precedence};
-use rutile_catalog::model::{IndexInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::schema_use::TransactionSchema;
 use rutile_catalog::service::SchemaLease;
-use rutile_catalog::statistics::{Analysis, Statistics, TableStats};
+use rutile_catalog::statistics::{Analysis, Statistics};
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_catalog::vector_index::VectorIndex;
 use rutile_error::{Error, Result};
@@ -52,6 +51,8 @@ use rutile_planner::context::{
     BindContext, Environment, FastPath, PlanSettings, RowRules, StatisticsSource, TableRules,
 };
 use rutile_planner::plan::SchemaRef;
+use rutile_schema::model::{IndexInfo, InfoSchema, TableId, TableInfo};
+use rutile_schema::statistics::TableStats;
 
 /// The state of one statement execution.
 pub struct StatementContext {
@@ -106,7 +107,7 @@ pub struct StatementContext {
     /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
     pub rules: OnceLock<TableRules>,
     /// The words of the session's stopword table, if it has one and the statement may create a FULLTEXT index.
-    pub stopwords: OnceLock<rutile_catalog::model::Stopwords>,
+    pub stopwords: OnceLock<rutile_schema::model::Stopwords>,
     /// In a stored program, the declared types of the variables that the parameters stand for.
     pub variable_types: Option<Arc<[FieldType]>>,
     /// Runs the statement's stored functions and triggers, if it has any.

@@ -4,10 +4,10 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rutile_catalog::history::History;
-use rutile_catalog::model::{InfoSchema, TableInfo};
 use rutile_parser::ast::Expr;
 use rutile_planner::context::HistorySource;
 use rutile_planner::plan::AsOf;
+use rutile_schema::model::{InfoSchema, TableInfo};
 
 /// The opened time of an `AS OF TIMESTAMP` clause.
 pub struct PastTime {

@@ -1,11 +1,11 @@
 //! The interface through which the executor runs stored functions and triggers.
 
 use futures::future::BoxFuture;
-use rutile_catalog::model::TableInfo;
-use rutile_catalog::model::program::TriggerInfo;
 use rutile_error::Result;
 use rutile_expr::types::Datum;
 use rutile_expr::{Call, Warnings};
+use rutile_schema::model::TableInfo;
+use rutile_schema::model::program::TriggerInfo;
 
 /// Runs stored programs in the transaction of one statement.
 pub trait Programs: Send + Sync {

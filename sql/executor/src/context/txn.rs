@@ -11,9 +11,9 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 use tokio::sync::OnceCell;
 
-use rutile_catalog::model::TableId;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::LockClause;
+use rutile_schema::model::TableId;
 
 /// Supported transaction isolation levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -11,9 +11,9 @@ use rutile_expr::types::Datum;
 use super::source::RowSource;
 use crate::key_set::KeySet;
 use crate::operator::ExecContext;
-use rutile_catalog::table::{Handle, Row, row};
 use rutile_error::Result;
 use rutile_planner::plan::{DmlTarget, PhysicalPlan};
+use rutile_schema::table::{Handle, Row, row};
 
 /// A row of the reader, with the handles of the target rows to modify.
 pub struct Candidate {

@@ -9,11 +9,11 @@ use crate::dml::triggers;
 use crate::operator::ExecContext;
 use crate::operator::scan::point_get::Guess;
 use crate::writer::TableWriter;
-use rutile_catalog::model::program::TriggerEvent;
-use rutile_catalog::table::constraint;
 use rutile_error::Result;
+use rutile_parser::ast::TriggerEvent;
 use rutile_planner::plan::physical::PointGet;
 use rutile_planner::plan::{DeletePlan, DmlTarget};
+use rutile_schema::table::constraint;
 
 /// Runs a DELETE and records the affected rows in the statement's effects.
 ///

@@ -10,10 +10,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message as _;
-use rutile_catalog::model::ttl::is_expired;
-use rutile_catalog::model::{ColumnInfo, TableInfo};
-use rutile_catalog::table::constraint::RowContext;
-use rutile_catalog::table::{constraint, row};
 use rutile_client::{AbsentKey, Client, CoprRequest, LockOptions, LockWait, ReadView, ScanOptions, Snapshot};
 use rutile_error::{Error, Result};
 use rutile_expr::array::DatumReader;
@@ -25,6 +21,10 @@ use rutile_planner::plan::dml::ExpiredRows;
 use rutile_planner::plan::logical::row_key_type;
 use rutile_proto::copr;
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::ttl::is_expired;
+use rutile_schema::model::{ColumnInfo, TableInfo};
+use rutile_schema::table::constraint::{self, RowContext};
+use rutile_schema::table::row;
 
 use crate::operator::ExecContext;
 use crate::writer::TableWriter;

@@ -12,13 +12,12 @@ use super::load_lines::{Field, FieldLayout, LineReader, ParsedLine};
 use super::load_xml::XmlRowReader;
 use crate::context::{LocalFileReader, StatementContext};
 use crate::into_file::{check_secure_path, os_error_text};
-use rutile_catalog::model::{ColumnDefault, ColumnInfo};
-use rutile_catalog::table::constraint;
-use rutile_catalog::table::constraint::ColumnSlot;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{LoadData, LoadTarget};
 use rutile_planner::plan::InsertPlan;
 use rutile_planner::plan::dml::{FieldTarget, LoadSource};
+use rutile_schema::model::{ColumnDefault, ColumnInfo};
+use rutile_schema::table::constraint::{self, ColumnSlot};
 
 const READ_SIZE_BYTES: usize = 256 << 10;
 

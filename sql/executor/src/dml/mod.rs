@@ -18,13 +18,12 @@ use crate::context::{Output, StatementContext};
 use crate::operator::ExecContext;
 use crate::operator::subquery::subquery_value;
 use crate::writer::is_row_error;
-use rutile_catalog::model::program::TriggerEvent;
-use rutile_catalog::model::{ForeignKeyInfo, TableInfo};
-use rutile_catalog::table::constraint;
-use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_error::{Error, Result};
+use rutile_parser::ast::TriggerEvent;
 use rutile_planner::plan::DmlTarget;
 use rutile_planner::plan::dml::RowCheck;
+use rutile_schema::model::{ForeignKeyInfo, TableInfo};
+use rutile_schema::table::constraint::{self, ColumnSlot, RowContext};
 
 /// Returns the outcome of a statement with this result. Before it reports a row's error, it takes the deferred locks
 /// of the earlier rows, because InnoDB would have waited for those first.

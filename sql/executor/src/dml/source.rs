@@ -20,12 +20,12 @@ use crate::operator::scan::locking::LockingReader;
 use crate::operator::scan::point_get;
 use crate::operator::{ExecContext, RowStream, filter, limit};
 use crate::writer::is_row_error;
-use rutile_catalog::model::TableInfo;
-use rutile_catalog::table::Row;
 use rutile_error::{Error, Result};
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::physical::PointGet;
 use rutile_planner::plan::{PhysicalNode, PhysicalPlan, SchemaRef};
+use rutile_schema::model::TableInfo;
+use rutile_schema::table::Row;
 
 /// Maximum number of rows in a chunk.
 pub const CHUNK_ROWS: usize = 1024;

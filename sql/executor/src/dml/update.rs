@@ -16,13 +16,13 @@ use crate::operator::ExecContext;
 use crate::operator::scan::point_get::{self, Guess};
 use crate::writer::TableWriter;
 use crate::writer::cascade::RowChange;
-use rutile_catalog::model::program::TriggerEvent;
-use rutile_catalog::model::{HandleKind, IndexInfo};
-use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
-use rutile_catalog::table::{Handle, Row, constraint, index};
 use rutile_error::{Error, Result};
+use rutile_parser::ast::TriggerEvent;
 use rutile_planner::plan::physical::PointGet;
 use rutile_planner::plan::{Assignment, InsertValue, PhysicalNode, PhysicalPlan, UpdatePlan};
+use rutile_schema::model::{HandleKind, IndexInfo};
+use rutile_schema::table::constraint::{ColumnSlot, RowContext};
+use rutile_schema::table::{Handle, Row, constraint, index};
 
 /// New rows are charged to the memory quota in steps of at least this size.
 const CHARGE_BYTES_MIN: usize = 1 << 20;

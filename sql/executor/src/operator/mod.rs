@@ -32,11 +32,11 @@ use rutile_expr::{EvalContext, Expr};
 use rutile_proto::ids::Timestamp;
 
 use crate::context::{IsolationLevel, MemorySlot, StatementContext};
-use rutile_catalog::model::TableId;
 use rutile_error::Result;
 use rutile_planner::plan::exprs::column_id;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::{AsOf, Plan, PlanBody, PlanProperties, SchemaRef};
+use rutile_schema::model::TableId;
 
 /// Opens a plan. Rows are not read until the stream is polled.
 ///

@@ -1,6 +1,6 @@
 //! In-memory system tables, computed on read: `information_schema`, `performance_schema` and `mysql`.
 //!
-//! [`rutile_catalog::system_schema`] defines their columns. Tables without an implementation here are empty, because
+//! [`rutile_schema::system_schema`] defines their columns. Tables without an implementation here are empty, because
 //! Rutile has no such objects.
 
 mod accounts;
@@ -36,8 +36,8 @@ use rutile_expr::types::{Datum, FieldType, MysqlType, json};
 use self::request::TableRequest;
 use crate::context::StatementContext;
 use rutile_auth::{Privileges, SecurityContext};
-use rutile_catalog::model::{ColumnInfo, TableInfo, TableKind};
 use rutile_error::{Error, Result};
+use rutile_schema::model::{ColumnInfo, TableInfo, TableKind};
 
 /// The name of the one catalog.
 const CATALOG: &str = "def";

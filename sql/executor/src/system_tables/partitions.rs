@@ -6,12 +6,10 @@ use super::tables::requested_sizes;
 use super::{CATALOG, Row, TableRequest, datetime_from_ms, opt_uint, string, uint};
 use crate::context::StatementContext;
 use rutile_catalog::display::show_partitions::{description, is_by_columns};
-use rutile_catalog::model::partition::{
-    PartitionFunctionInfo, PartitionInput, PartitionMethod, PartitionValues,
-};
-use rutile_catalog::model::{DatabaseInfo, PartitionInfo, Partitioning, TableInfo};
 use rutile_error::Result;
-use rutile_parser::ast::quote_name;
+use rutile_parser::ast::{PartitionMethod, quote_name};
+use rutile_schema::model::partition::{PartitionFunctionInfo, PartitionInput, PartitionValues};
+use rutile_schema::model::{DatabaseInfo, PartitionInfo, Partitioning, TableInfo};
 
 /// Returns the rows of `PARTITIONS`.
 ///

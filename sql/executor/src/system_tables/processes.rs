@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::variables::StoredVariable;
 use rutile_expr::types::Datum;
+use rutile_schema::model::variables::StoredVariable;
 
 use super::{Row, cluster, opt_string, string, uint};
 use crate::context::StatementContext;

@@ -13,10 +13,12 @@ use rutile_base::Reservation;
 use rutile_catalog::display::describe;
 use rutile_catalog::display::programs::{body, event_time, trigger_keywords};
 use rutile_catalog::meta::event_runs;
-use rutile_catalog::model::event::{EventStatus, Schedule};
-use rutile_catalog::model::program::{ParameterMode, RoutineInfo};
-use rutile_catalog::model::{DatabaseInfo, ProgramKey, StoredProgram, TableInfo};
 use rutile_error::Result;
+use rutile_parser::ast::EventStatus;
+use rutile_parser::ast::ParameterMode;
+use rutile_schema::model::event::Schedule;
+use rutile_schema::model::program::RoutineInfo;
+use rutile_schema::model::{DatabaseInfo, ProgramKey, StoredProgram, TableInfo};
 
 /// Returns whether an account may read the body of a routine.
 pub fn can_read_routine(access: &SecurityContext, database: &str, routine: &StoredProgram) -> bool {

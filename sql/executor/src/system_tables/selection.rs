@@ -9,13 +9,14 @@
 use std::sync::Arc;
 
 use rutile_auth::SecurityContext;
-use rutile_catalog::model::{
-    ColumnInfo, DatabaseEntry, DatabaseInfo, InfoSchema, NameCase, NameHash, TableEntry, TableId, TableInfo,
-    TableKey, is_plain_name,
-};
-use rutile_catalog::system_schema;
 use rutile_error::Result;
 use rutile_expr::{Collation, Datum, EvalContext, Expr, Volatility};
+use rutile_parser::NameCase;
+use rutile_schema::model::{
+    ColumnInfo, DatabaseEntry, DatabaseInfo, InfoSchema, NameHash, TableEntry, TableId, TableInfo, TableKey,
+    is_plain_name,
+};
+use rutile_schema::system_schema;
 
 use super::monitoring::INDEX_ID_BITS;
 use super::{Row, batch, string};
@@ -400,8 +401,8 @@ fn sort(tables: &mut Vec<TableEntry>, case: NameCase) {
 
 #[cfg(test)]
 mod tests {
-    use rutile_catalog::model::{DatabaseId, TableKind};
     use rutile_expr::registry;
+    use rutile_schema::model::{DatabaseId, TableKind};
 
     use super::*;
 

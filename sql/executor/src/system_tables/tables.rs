@@ -9,10 +9,10 @@ use super::{CATALOG, Row, datetime_from_ms, opt_int, opt_string, opt_uint, strin
 use crate::context::StatementContext;
 use rutile_catalog::display::describe;
 use rutile_catalog::estimate::{self, Detail, RowSize};
-use rutile_catalog::model::{
+use rutile_error::Result;
+use rutile_schema::model::{
     CheckInfo, DatabaseInfo, ForeignKeyInfo, IndexColumnInfo, IndexInfo, TableInfo, TableKind,
 };
-use rutile_error::Result;
 
 /// Number of tables whose sizes are read concurrently.
 const SIZE_READS_MAX: usize = 16;

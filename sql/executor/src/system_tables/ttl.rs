@@ -1,9 +1,9 @@
 //! `information_schema.RUTILE_TTL_STATUS`: the latest row expiry job of each table that has a TTL.
 
 use rutile_catalog::meta::ttl_jobs;
-use rutile_catalog::model::TableKey;
 use rutile_error::Result;
 use rutile_expr::types::Datum;
+use rutile_schema::model::TableKey;
 
 use super::{Row, opt_string, opt_uint, string, timestamp_from_micros, yes_no};
 use crate::context::StatementContext;

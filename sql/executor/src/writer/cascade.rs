@@ -25,15 +25,16 @@ use rutile_proto::key::KeyRange;
 
 use super::{KeyMode, TableWriter, is_row_error, violation_of};
 use crate::context::StatementContext;
-use rutile_catalog::model::{HandleKind, ReferentialAction, Referrer, TableId, TableInfo};
-use rutile_catalog::table::constraint::{RowContext, generate};
-use rutile_catalog::table::foreign_key::{
+use rutile_error::{Error, Result};
+use rutile_parser::ast::ReferentialAction;
+use rutile_planner::context::FastPath;
+use rutile_schema::model::{HandleKind, Referrer, TableId, TableInfo};
+use rutile_schema::table::constraint::{RowContext, generate};
+use rutile_schema::table::foreign_key::{
     ChildKey, Parent, ParentChange, ParentKey, database_name, missing_parent_error, referenced_parent_error,
 };
-use rutile_catalog::table::row::Row;
-use rutile_catalog::table::{Handle, index, index_kind, row};
-use rutile_error::{Error, Result};
-use rutile_planner::context::FastPath;
+use rutile_schema::table::row::Row;
+use rutile_schema::table::{Handle, index, index_kind, row};
 
 /// Maximum depth of cascading changes.
 const DEPTH_MAX: usize = 15;

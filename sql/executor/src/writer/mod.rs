@@ -37,16 +37,13 @@ use self::key_locks::KeyLocks;
 pub(crate) use self::key_locks::KeyMode;
 use crate::context::{Effects, StatementContext};
 use rutile_catalog::auto_id;
-use rutile_catalog::model::partition::router::Router;
-use rutile_catalog::model::{
-    HandleKind, IndexInfo, InfoSchema, SchemaState, TableAccess, TableId, TableInfo,
-};
-use rutile_catalog::table::index::IndexEntry;
-use rutile_catalog::table::row::Row;
-use rutile_catalog::table::row::{Handle, INDEX_PREFIX_SEP, PREFIX_LEN, RECORD_PREFIX_SEP, TABLE_PREFIX};
-use rutile_catalog::table::{index, index_kind, row};
 use rutile_error::{Error, Result};
 use rutile_planner::context::FastPath;
+use rutile_schema::model::partition::router::Router;
+use rutile_schema::model::{HandleKind, IndexInfo, InfoSchema, SchemaState, TableAccess, TableId, TableInfo};
+use rutile_schema::table::index::IndexEntry;
+use rutile_schema::table::row::{Handle, INDEX_PREFIX_SEP, PREFIX_LEN, RECORD_PREFIX_SEP, Row, TABLE_PREFIX};
+use rutile_schema::table::{index, index_kind, row};
 
 /// Writes to one table within one statement.
 pub struct TableWriter<'a> {
@@ -535,7 +532,7 @@ impl<'a> TableWriter<'a> {
     /// Returns `BadNull` or `CheckViolated` if a constraint is violated.
     pub fn validate(&self, row: &[Datum]) -> Result<()> {
         let checks = self.ctx.row_rules(self.table.id).map_or(&[][..], |rules| &rules.checks[..]);
-        rutile_catalog::table::constraint::validate_row(self.eval, self.table, checks, row)
+        rutile_schema::table::constraint::validate_row(self.eval, self.table, checks, row)
     }
 
     /// Writes a new row and its index entries.

@@ -8,9 +8,9 @@ use rutile_client::KeyLock;
 use rutile_expr::types::Datum;
 
 use super::{TableWriter, has_same_values};
-use rutile_catalog::table::index_kind::entry_keys;
-use rutile_catalog::table::row::{Handle, row_key};
 use rutile_error::Result;
+use rutile_schema::table::index_kind::entry_keys;
+use rutile_schema::table::row::{Handle, row_key};
 
 impl TableWriter<'_> {
     /// Returns the locks of [`TableWriter::update`] for a row that passes [`TableWriter::validate`].

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_catalog::model::{IndexId, IndexInfo};
-use rutile_catalog::table::row::Handle;
-use rutile_catalog::vector_index::{Directory, Keys, Point, VectorIndex};
+use rutile_catalog::vector_index::{Directory, Keys, VectorIndex};
 use rutile_error::Result;
 use rutile_expr::types::Datum;
+use rutile_schema::model::{IndexId, IndexInfo};
+use rutile_schema::table::index_kind::vector::Point;
+use rutile_schema::table::row::Handle;
 
 use super::{KeyMode, TableWriter};
 

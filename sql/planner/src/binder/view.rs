@@ -23,8 +23,8 @@ use crate::plan::privileges::definer_access;
 use crate::plan::schema::{ColumnId, OutputColumn};
 use rutile_auth::{AccountName, Privileges};
 use rutile_error::{Error, Result};
-use rutile_parser::ast;
-use rutile_schema::model::{CheckOption, TableId, TableInfo, ViewAlgorithm, ViewInfo};
+use rutile_parser::ast::{self, CheckOption, ViewAlgorithm};
+use rutile_schema::model::{TableId, TableInfo, ViewInfo};
 
 /// A view's query after name resolution.
 pub struct ViewQuery {

@@ -23,9 +23,6 @@ use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_schema::statistics::selectivity::Estimator;
 use rutile_schema::table::index::covered_handle_parts;
 
-/// Row count assumed for a table without statistics.
-pub use rutile_schema::statistics::model::PSEUDO_ROWS as TABLE_ROWS_GUESS;
-
 /// Cost of a row read through an index whose order is unrelated to the table's.
 const LOOKUP_COST_PER_ROW: f64 = 4.0;
 /// Cost of a row read through an index whose order matches the table's.

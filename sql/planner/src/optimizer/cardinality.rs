@@ -12,12 +12,12 @@ use std::rc::Rc;
 
 use rutile_expr::Expr;
 
-use super::access_path::TABLE_ROWS_GUESS;
 use crate::plan::ApplyKind;
 use crate::plan::exprs::column_id;
 use crate::plan::logical::{JoinKind, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, Schema};
 use rutile_schema::model::HandleKind;
+use rutile_schema::statistics::model::PSEUDO_ROWS;
 
 /// Selectivity of a join condition other than an equality.
 pub const OTHER_CONDITION_SELECTIVITY: f64 = 1.0 / 3.0;
@@ -354,7 +354,7 @@ fn joint_ndv(plan: &LogicalPlan, ids: &[ColumnId]) -> Option<f64> {
 
 fn scan_rows(scan: &LogicalScan) -> f64 {
     if scan.is_virtual {
-        return TABLE_ROWS_GUESS;
+        return PSEUDO_ROWS;
     }
     scan.rows()
 }

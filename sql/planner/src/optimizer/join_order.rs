@@ -14,8 +14,9 @@
 use std::collections::HashMap;
 
 use rutile_expr::{EvalContext, Expr};
+use rutile_schema::statistics::model::PSEUDO_ROWS;
 
-use super::access_path::{self, TABLE_ROWS_GUESS};
+use super::access_path;
 use super::cardinality::{self, Estimates};
 use super::demand::{Demand, input_demand, is_ordered_by, rows_read_for};
 use super::index_join::{self, HASH_JOIN_COST, LOOKUP_ROWS_MAX, LookupPath};
@@ -112,7 +113,7 @@ fn all_nodes(graph: &JoinGraph) -> Mask {
 /// order.
 pub fn plan_cost(plan: &LogicalPlan, demand: Option<&Demand>) -> f64 {
     match plan {
-        LogicalPlan::Scan(scan) if scan.is_virtual => TABLE_ROWS_GUESS,
+        LogicalPlan::Scan(scan) if scan.is_virtual => PSEUDO_ROWS,
         LogicalPlan::Scan(scan) => match (access_path::point_keys(scan), demand) {
             (Some((keys, _)), _) => keys.len() as f64,
             (None, Some(demand)) => {

@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rutile_parser::ast::quote_name as quoted;
 use rutile_transfer::load::TableName;
-use rutile_transfer::remote::quoted;
 
 use crate::binlog::rows::Image;
 use crate::schema::Table;

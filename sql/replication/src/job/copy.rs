@@ -9,9 +9,9 @@
 //! the copy.
 
 use mysql_async::prelude::Queryable;
+use rutile_parser::ast::quote_name as quoted;
 use rutile_schema::model::replica::BinlogPosition;
 use rutile_transfer::error::{Error, Result};
-use rutile_transfer::remote::quoted;
 
 use super::context::{Job, Targets};
 use super::progress::CopiedTables;

@@ -3,10 +3,11 @@
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use rutile_mariadb::{Context, Ignored, Report};
+use rutile_parser::ast::quote_name as quoted;
 use rutile_schema::model::replica::StatementId;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::TableName;
-use rutile_transfer::remote::{error_code, literal, quoted};
+use rutile_transfer::remote::{error_code, literal};
 
 use super::context::Job;
 use crate::binlog::statement::{Changed, LoggedStatement};

@@ -11,10 +11,11 @@ use futures::future::try_join_all;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value};
 use rutile_expr::types::Collation;
+use rutile_parser::ast::quote_name as quoted;
 use rutile_transfer::encoding::{ColumnEncoding, encode_value};
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::{self, CHUNK_BYTES, TableLoad, TableName};
-use rutile_transfer::remote::{literal, quoted};
+use rutile_transfer::remote::literal;
 
 use super::context::Job;
 use super::progress::TableProgress;

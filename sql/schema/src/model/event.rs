@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::program::{ProgramDetail, StoredProgram};
-pub use rutile_parser::ast::EventStatus;
+use rutile_parser::ast::EventStatus;
 
 /// The schedule and state of an event.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use ahash::{AHashMap, AHashSet};
 use parking_lot::RwLock;
-use rutile_parser::ast::{ObjectName, ObjectReference, Statement};
+use rutile_parser::ast::{
+    ObjectName, ObjectReference, ProgramKind, ReferentialAction, Statement, TriggerEvent,
+};
 
 use super::lock::{LockMode, LockRequest};
-use crate::model::program::TriggerEvent;
-use crate::model::{
-    InfoSchema, ProgramKind, ReferentialAction, StoredProgram, TableId, TableInfo, TableKind,
-};
+use crate::model::{InfoSchema, StoredProgram, TableId, TableInfo, TableKind};
 
 /// Number of cached results and their locks at which the cache starts over. Each of many results can have many locks.
 const ITEMS_MAX: usize = 131_072;

@@ -1,7 +1,7 @@
 //! The catalog model: metadata of databases, tables, columns and indexes.
 //!
 //! A statement resolves all names in one immutable [`InfoSchema`] snapshot, so it never sees a partial schema
-//! change. Its [`NameCase`] determines how the names of databases and tables are compared.
+//! change. Its [`NameCase`](rutile_parser::NameCase) determines how the names of databases and tables are compared.
 
 mod auto_random;
 pub mod binding;
@@ -40,15 +40,14 @@ pub use self::index::{
 pub use self::logged_statement::LoggedStatement;
 pub use self::objects::{DatabaseEntry, TableEntry};
 pub use self::partition::{PartitionInfo, Partitioning};
-pub use self::program::{ProgramKey, ProgramKind, StoredProgram};
-pub use self::references::{ForeignKeyInfo, ReferentialAction, Referrer};
+pub use self::program::{ProgramKey, StoredProgram};
+pub use self::references::{ForeignKeyInfo, Referrer};
 use self::schema::prefer_public;
 pub use self::schema::{CatalogChange, InfoSchema};
 pub use self::shared::Columns;
 pub use self::table_index::{NameHash, TableKey, collated_name, folded_name, is_plain_name};
 pub use self::ttl::TtlInfo;
-pub use self::view::{CheckOption, ViewAlgorithm, ViewInfo};
-pub use rutile_parser::NameCase;
+pub use self::view::ViewInfo;
 
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {$(

@@ -6,12 +6,12 @@
 use std::sync::{Arc, OnceLock};
 
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
+use rutile_parser::NameCase;
+use rutile_parser::ast::ProgramKind;
 
 use super::size::OBJECT_BYTES;
 use super::table_index::{NameHash, TableKey, is_plain_name, keys_of};
-use super::{
-    DatabaseId, DatabaseInfo, NameCase, ProgramKey, ProgramKind, Referrer, StoredProgram, TableId, TableInfo,
-};
+use super::{DatabaseId, DatabaseInfo, ProgramKey, Referrer, StoredProgram, TableId, TableInfo};
 
 type IdMap<K, V> = HashTrieMapSync<K, V, ahash::RandomState>;
 
@@ -250,11 +250,10 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
     use rutile_expr::types::Collation;
+    use rutile_parser::ast::ReferentialAction;
 
     use super::*;
-    use crate::model::{
-        CatalogChange, ForeignKeyInfo, InfoSchema, ReferentialAction, SchemaState, TableKind,
-    };
+    use crate::model::{CatalogChange, ForeignKeyInfo, InfoSchema, SchemaState, TableKind};
 
     const DATABASES: i64 = 3;
     const NAMES: i64 = 5;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{DatabaseId, TableInfo};
 use rutile_error::Result;
-pub use rutile_parser::ast::{DataAccess, ParameterMode, ProgramKind, TriggerEvent, TriggerTiming};
+use rutile_parser::ast::{DataAccess, ParameterMode, ProgramKind, TriggerEvent, TriggerTiming};
 
 /// The identity of a procedure, function or event.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ahash::AHashSet;
-pub use rutile_parser::ast::ReferentialAction;
+use rutile_parser::ast::ReferentialAction;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -7,8 +7,8 @@ use rutile_expr::types::geometry::SpatialSystems;
 
 use super::objects::Objects;
 use super::{
-    DatabaseEntry, DatabaseId, DatabaseInfo, IndexId, LoggedStatement, NameCase, NameHash, ProgramKey,
-    ProgramKind, SchemaState, StoredProgram, TableEntry, TableId, TableInfo, TableKey,
+    DatabaseEntry, DatabaseId, DatabaseInfo, IndexId, LoggedStatement, NameHash, ProgramKey, SchemaState,
+    StoredProgram, TableEntry, TableId, TableInfo, TableKey,
 };
 use crate::model::binding::Bindings;
 use crate::model::implied_locks::ImpliedLocks;
@@ -16,6 +16,8 @@ use crate::model::job::DdlJob;
 use crate::model::resource_group::ResourceGroups;
 use crate::model::variables::StoredVariables;
 use rutile_auth::{Account, AccountName, AccountSet};
+use rutile_parser::NameCase;
+use rutile_parser::ast::ProgramKind;
 
 /// One difference between two schema versions.
 #[derive(Debug, Clone)]

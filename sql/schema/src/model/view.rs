@@ -6,7 +6,7 @@ use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
 use serde::{Deserialize, Serialize};
 
-pub use rutile_parser::ast::{CheckOption, ViewAlgorithm};
+use rutile_parser::ast::{CheckOption, ViewAlgorithm};
 
 /// The query and options of a view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

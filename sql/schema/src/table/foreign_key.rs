@@ -18,10 +18,10 @@ use super::index::{encode_value, handle_of_values, index_prefix, unique_key};
 use super::index_kind::handle_of_entry;
 use super::row::{decode_row, handle_of_row_key, row_key, row_prefix};
 use crate::model::{
-    ColumnId, ForeignKeyInfo, HandleKind, IndexColumnInfo, IndexInfo, InfoSchema, ReferentialAction,
-    Referrer, TableInfo,
+    ColumnId, ForeignKeyInfo, HandleKind, IndexColumnInfo, IndexInfo, InfoSchema, Referrer, TableInfo,
 };
 use rutile_error::{Error, Result};
+use rutile_parser::ast::ReferentialAction;
 
 /// A foreign key, seen from the child.
 pub struct ParentKey<'a> {

@@ -23,31 +23,31 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/monitor", "base expr parser"),
     ("sql/schema", "auth base error expr parser proto spatial"),
     ("sql/catalog", "auth base client error expr net parser proto schema"),
-    ("sql/binlog", "base catalog client error expr parser proto"),
+    ("sql/binlog", "base catalog client error expr parser proto schema"),
     ("sql/planner", "auth base error expr parser schema"),
-    ("sql/executor", "auth base catalog client error expr monitor parser planner proto"),
-    ("sql/ddl", "auth base catalog client error executor expr parser planner proto"),
-    ("sql/backup", "auth catalog client ddl error executor expr parser proto"),
+    ("sql/executor", "auth base catalog client error expr monitor parser planner proto schema"),
+    ("sql/ddl", "auth base catalog client error executor expr parser planner proto schema"),
+    ("sql/backup", "auth catalog client ddl error executor expr parser proto schema"),
     ("sql/mariadb", "expr parser"),
     ("sql/transfer", "expr net parser"),
     ("sql/replication", "expr mariadb parser schema transfer"),
     (
         "sql/engine",
         "auth backup base binlog catalog client ddl error executor expr health monitor net parser planner \
-         proto replication",
+         proto replication schema",
     ),
     (
         "sql/server",
         "auth backup base binlog catalog client ddl engine error executor expr health monitor net parser \
-         planner proto",
+         planner proto schema",
     ),
-    ("console", "auth backup base binlog catalog client engine error health monitor net proto server"),
+    ("console", "auth backup base binlog catalog client engine error health monitor net proto schema server"),
     ("tools/import", "expr mariadb parser transfer"),
     ("tools/migrate", "expr mariadb parser replication schema transfer"),
     (
         "rutile",
-        "backup base catalog client console encryption engine health import kv migrate net pd proto \
-         server transfer",
+        "backup base catalog client console encryption engine health import kv migrate net parser pd \
+         proto schema server transfer",
     ),
 ];
 

@@ -1,6 +1,6 @@
 //! Translates the expressions in table definitions to MySQL, where it has an equivalent.
 
-use rutile_transfer::remote::quoted;
+use rutile_parser::ast::quote_name as quoted;
 use sqlparser::ast::{
     BinaryOperator as Binary, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, UnaryOperator,
     Value,

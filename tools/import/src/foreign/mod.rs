@@ -12,11 +12,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mysql_async::prelude::Queryable;
+use rutile_parser::ast::quote_name as quoted;
 use rutile_transfer::encoding::encode_value;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::{CHUNK_BYTES, PendingLoads, TableLoad, TableName, statement};
 use rutile_transfer::progress::ImportProgress;
-use rutile_transfer::remote::{client_error, quoted};
+use rutile_transfer::remote::client_error;
 
 use self::reader::ForeignDumpReader;
 use self::schema::ForeignSchema;

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use rutile_parser::ast::quote_name as quoted;
 use rutile_transfer::load::TableName;
-use rutile_transfer::remote::quoted;
 use sqlparser::ast::{
     AlterColumnOperation, AlterTableOperation, ArrayElemTypeDef, CharacterLength, ColumnDef, ColumnOption,
     CommentObject, DataType, ExactNumberInfo, Expr, ForeignKeyConstraint, Ident, IndexColumn, IndexType,

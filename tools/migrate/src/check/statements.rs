@@ -10,7 +10,7 @@ use std::time::Duration;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_expr::SqlMode;
-use rutile_parser::ast::{Expr, SetItem, Statement, VarScope};
+use rutile_parser::ast::{Expr, SetItem, Statement, VarScope, quote_name as quoted};
 use rutile_parser::lexer::Tok;
 use rutile_parser::{ParseOptions, parse_one};
 use rutile_replication::scope::Scope;
@@ -18,11 +18,11 @@ use rutile_replication::source::Source;
 use rutile_schema::model::replica::is_system_database;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::output::counted;
-use rutile_transfer::remote::{RemoteServer, client_error, error_code, literal, quoted};
+use rutile_transfer::remote::{RemoteServer, client_error, error_code, literal};
 
-use super::findings::Level::{Note, Problem, Warning};
+use super::findings::Findings;
+use super::findings::Level::{self, Note, Problem, Warning};
 use super::findings::Topic::Statements;
-use super::findings::{Findings, Level};
 use super::samples::{Sample, Samples, qualifiers, tokens};
 use super::settings::split_modes;
 

@@ -1,8 +1,7 @@
 //! Runs one query on both sides, and decides whether a difference is one that SQL allows.
 
 use mysql_async::Column;
-use rutile_parser::ast::{Expr, Literal, Query};
-use rutile_transfer::remote::quoted;
+use rutile_parser::ast::{Expr, Literal, Query, quote_name as quoted};
 
 use super::answer::{Answer, KEPT_MAX};
 use super::report::Verdict;

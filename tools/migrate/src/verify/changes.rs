@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use mysql_async::binlog::events::{Event, EventData, QueryEvent, RotateEvent, TableMapEvent};
 use parking_lot::Mutex;
+use rutile_parser::ast::quote_name as quoted;
 use rutile_replication::binlog::rows::{Image, RowDecoder};
 use rutile_replication::binlog::statement::{Changed, Effect, LoggedStatement};
 use rutile_replication::binlog::{kind, table_id};
@@ -18,7 +19,6 @@ use rutile_replication::source::{Flavor, Source};
 use rutile_schema::model::replica::BinlogPosition;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::TableName;
-use rutile_transfer::remote::quoted;
 
 /// The number of keys from which a table is compared entirely, and that number for all tables.
 const TABLE_KEYS_MAX: usize = 250_000;

@@ -13,13 +13,14 @@ use clap::Args;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use parking_lot::Mutex;
+use rutile_parser::ast::quote_name as quoted;
 use rutile_replication::scope::Scope;
 use rutile_replication::snapshot::{BEGIN_SNAPSHOT, REPEATABLE_READ, Snapshot};
 use rutile_replication::source::{Flavor, Source, read_error, text};
 use rutile_schema::model::replica::{BinlogPosition, ReplicaSettings};
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::output::say;
-use rutile_transfer::remote::{ServerArgs, quoted};
+use rutile_transfer::remote::ServerArgs;
 use tokio::task::JoinSet;
 
 use self::changes::{Changes, read_log};

@@ -8,11 +8,11 @@ use rutile_auth::{
     AccountName, AccountSet, DYNAMIC, GlobalPrivilege as Global, Grants, Privileges, Restrictions,
     SecurityContext, dynamic,
 };
-use rutile_catalog::model::{InfoSchema, NameCase, ProgramKind};
 use rutile_error::{Error, Result};
 use rutile_expr::context::WarningLevel;
-use rutile_parser::ast;
-use rutile_parser::ast::{Grant, GrantLevel, Revoke, SetRole};
+use rutile_parser::ast::{Grant, GrantLevel, ProgramKind, Revoke, SetRole};
+use rutile_parser::{NameCase, ast};
+use rutile_schema::model::InfoSchema;
 
 /// The privilege level of a GRANT or REVOKE.
 enum GrantScope {

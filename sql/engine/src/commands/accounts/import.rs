@@ -19,11 +19,11 @@ use rutile_auth::{
     Account, AccountName, AccountOptions, AccountSet, AuthPlugin, GlobalPrivilege as Global, Privileges,
     Restrictions, Tls,
 };
-use rutile_catalog::model::{NameCase, ProgramKind};
 use rutile_catalog::service::account_changes;
 use rutile_ddl::logging;
 use rutile_error::{Error, Result};
-use rutile_parser::{ParseOptions, parse_one};
+use rutile_parser::ast::ProgramKind;
+use rutile_parser::{NameCase, ParseOptions, parse_one};
 
 /// A row of a grant table, keyed by lowercase column name. NULL values are omitted.
 struct GrantTableRow(AHashMap<String, String>);

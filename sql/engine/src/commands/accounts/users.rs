@@ -15,12 +15,12 @@ use rutile_auth::{
     GlobalPrivilege as Global,
     password::{hash_password, is_hash, random_password, verify},
 };
-use rutile_catalog::model::resource_group::{DEFAULT_KEY, group_key};
-use rutile_catalog::model::{NameHash, ProgramKind, StoredProgram, TableInfo, TableKey};
 use rutile_error::{Error, Result};
 use rutile_executor::context::Output;
-use rutile_parser::ast;
+use rutile_parser::ast::{self, ProgramKind};
 use rutile_parser::ast::{AuthOption, CreateUser, PasswordOption, SetPassword, TlsRequirement, UserLimit};
+use rutile_schema::model::resource_group::{DEFAULT_KEY, group_key};
+use rutile_schema::model::{NameHash, StoredProgram, TableInfo, TableKey};
 
 pub(super) const EXISTS: &str = "User account already exists";
 const MISSING: &str = "User account does not exist";

@@ -16,9 +16,7 @@ use self::cursor::{Position, RowOrder, Scan};
 use crate::commands::{Caller, QueryResult};
 use crate::runner::{StatementRequest, authorize, planning};
 use crate::transaction::OpenTransaction;
-use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest, LockSet, LockWait};
-use rutile_catalog::model::{IndexInfo, InfoSchema, TableInfo, TableKind};
-use rutile_catalog::table::constraint::{self, ColumnSlot};
+use rutile_catalog::metadata_lock::{LockOwner, LockSet, LockWait};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_parser::NameCase;
@@ -28,6 +26,9 @@ use rutile_parser::ast::{
     TableHandler, TableRef,
 };
 use rutile_planner::plan::schema::Schema;
+use rutile_schema::model::lock::{LockMode, LockRequest};
+use rutile_schema::model::{IndexInfo, InfoSchema, TableInfo, TableKind};
+use rutile_schema::table::constraint::{self, ColumnSlot};
 
 /// Memory charged for a handler besides its name, mostly for the key in its cursor.
 const HANDLER_BYTES: usize = 4 << 10;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
-use rutile_catalog::model::TableInfo;
-use rutile_catalog::model::program::{TriggerInfo, TriggerTiming};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Programs, StatementContext};
 use rutile_expr::types::Datum;
 use rutile_expr::{Call, Warnings};
+use rutile_parser::ast::TriggerTiming;
 use rutile_planner::plan::Plan;
+use rutile_schema::model::TableInfo;
+use rutile_schema::model::program::TriggerInfo;
 
 use super::compiled::ProgramCache;
 use super::interpreter::Activation;

@@ -12,8 +12,6 @@ use rutile_auth::{Privileges, SecurityContext};
 use rutile_catalog::history::{earliest_timestamp, format_timestamp};
 use rutile_catalog::meta::binlog::{UNLOGGED_PREFIX, is_logged};
 use rutile_catalog::meta::replica::PROGRESS_KEY;
-use rutile_catalog::model::{CatalogChange, DatabaseInfo, InfoSchema, TableEntry, TableId, TableInfo};
-use rutile_catalog::table::row;
 use rutile_catalog::{gc, meta};
 use rutile_client::{ChangeFeed, FeedEvent, FeedOptions, KeyChange, Snapshot};
 use rutile_error::{Error, Result};
@@ -22,6 +20,8 @@ use rutile_executor::writer::reversal::{ChangeCounts, ChangedRows, ChangedTable,
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 use rutile_proto::reserved;
+use rutile_schema::model::{CatalogChange, DatabaseInfo, InfoSchema, TableEntry, TableId, TableInfo};
+use rutile_schema::table::row;
 
 use crate::instance::Instance;
 use crate::runner::Frame;

@@ -8,7 +8,6 @@ mod feed;
 use std::sync::Arc;
 
 use rutile_catalog::history::format_timestamp;
-use rutile_catalog::model::TableKind;
 use rutile_client::{SpillConfig, TxnMode, TxnOptions};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{IsolationLevel, StatementContext, StatementTxn};
@@ -18,6 +17,7 @@ use rutile_expr::types::Datum;
 use rutile_parser::ast::{Expr, ObjectName, Undo};
 use rutile_planner::binder::bind_all_rules;
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::TableKind;
 
 use super::{Caller, QueryResult, history};
 use crate::runner::{Frame, StatementRequest};

@@ -21,13 +21,13 @@ use crate::operator::ExecContext;
 use crate::writer::cascade::RowChange;
 use crate::writer::{KeyMode, TableWriter, UniqueConflict};
 use rutile_catalog::auto_id;
-use rutile_catalog::model::program::TriggerEvent;
-use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, IndexInfo, TableInfo};
-use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
-use rutile_catalog::table::{Handle, Row, constraint, index};
 use rutile_error::{Error, Result};
+use rutile_parser::ast::TriggerEvent;
 use rutile_planner::plan::dml::InsertView;
 use rutile_planner::plan::{InsertPlan, InsertSource, InsertValue, PhysicalPlan};
+use rutile_schema::model::{ColumnDefault, ColumnInfo, HandleKind, IndexInfo, TableInfo};
+use rutile_schema::table::constraint::{ColumnSlot, RowContext};
+use rutile_schema::table::{Handle, Row, constraint, index};
 
 /// Runs an INSERT, REPLACE or LOAD DATA and records the outcome in the statement's effects.
 ///

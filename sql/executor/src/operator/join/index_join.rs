@@ -15,11 +15,11 @@ use crate::operator;
 use crate::operator::demand::{self, Demand};
 use crate::operator::explain::OriginalNodes;
 use crate::operator::{ExecContext, RowStream, limit, parallel};
-use rutile_catalog::model::{HandleKind, IndexInfo};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::{JoinKind, LockWaitPolicy};
 use rutile_planner::plan::physical::{INDEX_JOIN_OUTER_ROWS_MAX, IndexJoin, PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::range::RangeExpr;
+use rutile_schema::model::{HandleKind, IndexInfo};
 
 /// Number of outer rows in the first lookup batch, unless fewer rows are wanted.
 const FIRST_OUTER_ROWS: usize = 1024;

@@ -11,13 +11,13 @@ use super::row_batch::BatchDecoder;
 use super::row_fetch::{RowFetch, RowSlot};
 use super::{io_counts, partitions, point_get};
 use crate::operator::{ExecContext, RowStream, filter};
-use rutile_catalog::table::index::{handle_of_values, unique_key};
-use rutile_catalog::table::index_kind::handle_of_entry;
-use rutile_catalog::table::row::{row_key, table_of_key};
 use rutile_error::Result;
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::BatchPointGet;
+use rutile_schema::table::index::{handle_of_values, unique_key};
+use rutile_schema::table::index_kind::handle_of_entry;
+use rutile_schema::table::row::{row_key, table_of_key};
 
 pub(crate) fn open(get: &BatchPointGet, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let get = get.clone();

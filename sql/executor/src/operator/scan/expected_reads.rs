@@ -1,11 +1,11 @@
 //! Predicts whether a query's snapshot will be read more than once. If so, the client asks the leaders of all its tables
 //! for read indexes at the start, and followers can serve the later reads. A single read is left to the leader.
 
-use rutile_catalog::model::TableKind;
-use rutile_catalog::table::row;
 use rutile_client::ExpectedReads;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::{Plan, PlanBody};
+use rutile_schema::model::TableKind;
+use rutile_schema::table::row;
 
 use crate::context::{IsolationLevel, StatementTxn};
 

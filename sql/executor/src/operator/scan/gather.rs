@@ -20,11 +20,11 @@ use super::{io_counts, key_ranges, partitions, reader};
 use crate::operator;
 use crate::operator::explain::{CoprocessorStats, OriginalNodes};
 use crate::operator::{ExecContext, RowStream, aggregate, filter, limit};
-use rutile_catalog::model::HandleKind;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::{BoundAggregateCall, LimitClause};
 use rutile_planner::plan::physical::{Gather, PhysicalNode, PhysicalPlan, TableAccess};
 use rutile_planner::plan::range::AccessConditions;
+use rutile_schema::model::HandleKind;
 
 /// Number of rows in a region's first page if the query has a limit.
 const FIRST_PAGE_ROWS: u64 = 256;

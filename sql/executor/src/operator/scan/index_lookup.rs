@@ -25,14 +25,14 @@ use super::row_fetch::{RowFetch, RowSlot};
 use super::{gather, key_ranges};
 use crate::key_set::KeySet;
 use crate::operator::{ExecContext, RowStream, filter, limit};
-use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::table::index_kind::{handle_of_entry, spatial};
-use rutile_catalog::table::row::{row_key, table_of_key};
 use rutile_error::Result;
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::AsOf;
 use rutile_planner::plan::physical::{IndexLookup, PhysicalPlan};
 use rutile_planner::plan::range::AccessConditions;
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::index_kind::{handle_of_entry, spatial};
+use rutile_schema::table::row::{row_key, table_of_key};
 
 /// Number of row keys to collect before their rows are fetched.
 const FETCH_BATCH_KEYS_MIN: usize = 8192;

@@ -3,10 +3,10 @@
 use rutile_expr::{EvalContext, IoTarget};
 
 use crate::writer::decode_index_id;
-use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::table::row::table_of_key;
 use rutile_planner::plan::physical::PointKey;
 use rutile_planner::plan::range::AccessConditions;
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::row::table_of_key;
 
 /// Returns the target for an index of a table or, if `index` is `None`, for its rows.
 pub(crate) fn target(table: &TableInfo, index: Option<&IndexInfo>) -> IoTarget {

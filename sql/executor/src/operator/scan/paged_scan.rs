@@ -8,8 +8,8 @@ use rutile_proto::kvrpcpb::RowLookup;
 
 use crate::operator::ExecContext;
 use crate::operator::limit::{Bounds, Offset};
-use rutile_catalog::table::row::{PREFIX_LEN, table_of_key};
 use rutile_error::{Error, Result};
+use rutile_schema::table::row::{PREFIX_LEN, table_of_key};
 
 /// Maximum size of a first page that is sized by a LIMIT.
 const FIRST_PAGE_PAIRS_MAX: usize = 512;

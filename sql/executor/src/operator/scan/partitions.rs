@@ -13,11 +13,11 @@ use rutile_expr::{EvalContext, Expr};
 use rutile_proto::key::KeyRange;
 
 use super::key_ranges;
-use rutile_catalog::model::partition::router::{PartitionKey, PartitionLevel, PartitionMapping};
-use rutile_catalog::model::{TableId, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::physical::{PartitionPruning, TableAccess};
 use rutile_planner::plan::range::{RangeExpr, RangeOp};
+use rutile_schema::model::partition::router::{PartitionKey, PartitionLevel, PartitionMapping};
+use rutile_schema::model::{TableId, TableInfo};
 
 /// Maximum number of value combinations on which the partitioning function is evaluated.
 const ENUMERATED_ROWS_MAX: usize = 1024;

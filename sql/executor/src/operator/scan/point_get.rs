@@ -17,15 +17,15 @@ use rutile_expr::{EvalContext, Expr, ValueCharge, Volatility};
 
 use super::{io_counts, key_ranges, locking, partitions};
 use crate::operator::{ExecContext, RowStream, filter};
-use rutile_catalog::model::{HandleKind, IndexInfo, TableInfo};
-use rutile_catalog::table::index::{handle_of_values, unique_key};
-use rutile_catalog::table::index_kind::handle_of_entry;
-use rutile_catalog::table::row::{Handle, Row, decode_column, row_key};
 use rutile_error::Result;
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::logical::ROW_KEY_OFFSET;
 use rutile_planner::plan::physical::{PointGet, PointKey};
 use rutile_planner::plan::{DmlTarget, PhysicalNode, PhysicalPlan, SchemaRef};
+use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
+use rutile_schema::table::index::{handle_of_values, unique_key};
+use rutile_schema::table::index_kind::handle_of_entry;
+use rutile_schema::table::row::{Handle, Row, decode_column, row_key};
 
 /// Returns whether [`read`] can execute a point get. It keeps every lock that it takes, so a row that must be
 /// released if it fails the filter needs the locking reader.

@@ -10,10 +10,10 @@ use rutile_expr::row::{Cell, RowView};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 
-use rutile_catalog::model::{HandleKind, TableId};
-use rutile_catalog::table::row::{Handle, row_key};
 use rutile_error::Result;
 use rutile_planner::plan::{PhysicalNode, Plan, PlanBody, SchemaRef};
+use rutile_schema::model::{HandleKind, TableId};
+use rutile_schema::table::row::{Handle, row_key};
 
 /// A plan that qualifies for the fast path, reduced to what that needs.
 #[derive(Debug)]

@@ -21,12 +21,12 @@ use super::row_fetch::RowFetch;
 use super::{gather, key_ranges};
 use crate::operator::limit::Bounds;
 use crate::operator::{ExecContext, RowStream, filter, limit};
-use rutile_catalog::model::HandleKind;
-use rutile_catalog::table::index::key_part;
-use rutile_catalog::table::row::PREFIX_LEN;
 use rutile_error::Result;
 use rutile_planner::plan::AsOf;
 use rutile_planner::plan::physical::{IndexReader, PhysicalPlan, TableAccess, TableReader};
+use rutile_schema::model::HandleKind;
+use rutile_schema::table::index::key_part;
+use rutile_schema::table::row::PREFIX_LEN;
 
 /// Number of rejected rows after which the coprocessor continues a scan.
 const REJECTED_ROWS_MAX: usize = 1024;

@@ -13,11 +13,11 @@ use rutile_expr::{EvalContext, ExecutionStage, IoTarget};
 
 use super::io_counts;
 use crate::operator::filter;
-use rutile_catalog::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
-use rutile_catalog::table::constraint::origin_default;
 use rutile_error::Result;
 use rutile_planner::plan::logical::{ROW_KEY_OFFSET, row_key_type};
 use rutile_planner::plan::physical::TableAccess;
+use rutile_schema::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
+use rutile_schema::table::constraint::origin_default;
 
 /// Initial capacity of a decoder that does not know the size of its first page.
 pub(super) const FEW_ROWS: usize = 8;

@@ -14,12 +14,12 @@ use rutile_proto::key::KeyRange;
 use super::key_ranges::{self, Suffixes};
 use super::row_batch::BatchDecoder;
 use crate::operator::{ExecContext, RowStream, filter};
-use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::table::index::key_part;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::AsOf;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::range::SkipRows;
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::index::key_part;
 
 /// Number of rows at which a batch is returned.
 const BATCH_ROWS_MIN: usize = 16;

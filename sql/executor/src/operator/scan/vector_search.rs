@@ -14,13 +14,14 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
-use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::table::row::row_range;
-use rutile_catalog::vector_index::{Candidate, Point, Search};
+use rutile_catalog::vector_index::{Candidate, Search};
 use rutile_client::{KvPair, ReadView};
 use rutile_error::Result;
 use rutile_expr::Expr;
 use rutile_planner::plan::physical::{PhysicalPlan, VectorSearch};
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::index_kind::vector::Point;
+use rutile_schema::table::row::row_range;
 
 use super::io_counts;
 use super::row_batch::{BatchDecoder, FEW_ROWS};

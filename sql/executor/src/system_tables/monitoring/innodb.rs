@@ -1,12 +1,11 @@
 //! The `INNODB_*` tables that describe tables, columns, indexes and foreign keys, their statistics, and `INNODB_METRICS`.
 
 use rutile_catalog::estimate::Detail;
-use rutile_catalog::model::{
-    DatabaseInfo, ForeignKeyInfo, IndexInfo, IndexKind, ReferentialAction, TableInfo, TableKind,
-};
 use rutile_error::Result;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_parser::ast::ReferentialAction;
+use rutile_schema::model::{DatabaseInfo, ForeignKeyInfo, IndexInfo, IndexKind, TableInfo, TableKind};
 
 use super::NamedRow;
 use crate::context::StatementContext;

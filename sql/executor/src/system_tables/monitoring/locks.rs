@@ -12,10 +12,11 @@ use crate::context::{RowLockInfo, SessionInfo, StatementContext, TransactionInfo
 use crate::system_tables::cluster::{self, ListMetadataLocks, ListSessions};
 use crate::system_tables::{datetime_from_ms, opt_string, opt_uint, string, uint};
 use crate::writer::decode_index_id;
-use rutile_catalog::metadata_lock::{ListedLock, LockKey};
-use rutile_catalog::model::{HandleKind, TableId, TableInfo};
-use rutile_catalog::table::row::{PREFIX_LEN, handle_of_row_key, table_of_key};
+use rutile_catalog::metadata_lock::ListedLock;
 use rutile_error::Result;
+use rutile_schema::model::lock::LockKey;
+use rutile_schema::model::{HandleKind, TableId, TableInfo};
+use rutile_schema::table::row::{PREFIX_LEN, handle_of_row_key, table_of_key};
 
 /// Maximum number of key bytes in `LOCK_DATA`.
 const LOCK_DATA_BYTES_MAX: usize = 256;

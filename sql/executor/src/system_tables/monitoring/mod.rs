@@ -24,8 +24,8 @@ pub use self::table_io::IoCounts;
 use super::request::TableRequest;
 use super::{Row, string, uint};
 use crate::context::StatementContext;
-use rutile_catalog::model::{ColumnInfo, TableInfo};
 use rutile_error::Result;
+use rutile_schema::model::{ColumnInfo, TableInfo};
 
 /// The values of some columns of a row, by column name.
 type NamedRow = Vec<(&'static str, Datum)>;

@@ -8,7 +8,7 @@ use crate::context::StatementContext;
 use crate::system_tables::cluster::{self, IoCount, ListTableIo};
 use crate::system_tables::request::TableRequest;
 use crate::system_tables::{opt_string, string, uint};
-use rutile_catalog::model::{DatabaseInfo, TableInfo, TableKind};
+use rutile_schema::model::{DatabaseInfo, TableInfo, TableKind};
 
 /// The counts of a table's rows (`None`) and of each of its indexes.
 type IndexCounts = AHashMap<Option<i64>, TableIo>;

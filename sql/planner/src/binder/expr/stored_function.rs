@@ -11,9 +11,9 @@ use rutile_expr::func::{inlined, subquery};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Charset, FieldType, MysqlType};
 use rutile_expr::{Call, Expr, Volatility, registry};
-use rutile_parser::ast;
+use rutile_parser::ast::{self, ProgramKind};
+use rutile_schema::model::StoredProgram;
 use rutile_schema::model::lock::LockMode;
-use rutile_schema::model::{ProgramKind, StoredProgram};
 
 use super::search_key::SearchRole;
 use crate::binder::scope::{Clause, ScopeChain};

@@ -1,8 +1,7 @@
 //! Binding of the vector distance functions whose meaning depends on the catalog.
 
 use rutile_expr::Expr;
-use rutile_parser::ast;
-use rutile_schema::model::ProgramKind;
+use rutile_parser::ast::{self, ProgramKind};
 
 use crate::binder::{Binder, ExprScope};
 use crate::optimizer::distance_function;

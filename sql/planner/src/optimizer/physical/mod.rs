@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rutile_expr::Expr;
 
 use self::join::join_node;
-use super::access_path::{self, AccessPath, TABLE_ROWS_GUESS};
+use super::access_path::{self, AccessPath};
 use super::cardinality::Estimates;
 use super::skip_scan::{self, Groups};
 use super::{demand, key_order};
@@ -26,6 +26,7 @@ use crate::plan::physical::{
 };
 use crate::plan::schema::{Schema, SchemaRef};
 use rutile_error::{Error, Result};
+use rutile_schema::statistics::model::PSEUDO_ROWS;
 
 /// Number of keys of a batch point get that cost as much as one key of a range scan.
 const RANGE_GETS: f64 = 4.0;
@@ -445,7 +446,7 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
     if scan.is_virtual {
         let filter = resolve_all(&scan.filters, &schema)?;
         let node = PhysicalNode::MemTable(MemTable { access, filter });
-        return Ok((PhysicalPlan { node, schema, rows: TABLE_ROWS_GUESS }, false));
+        return Ok((PhysicalPlan { node, schema, rows: PSEUDO_ROWS }, false));
     }
     let limit = required.limit.as_ref().or(scan.limit.as_ref());
     let wanted = required.rows_wanted.or_else(|| limit.and_then(LimitClause::rows_consumed));

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use self::router::Router;
 use super::{InfoSchema, TableId, TableInfo};
 use rutile_error::{Error, Result};
-pub use rutile_parser::ast::PartitionMethod;
+use rutile_parser::ast::PartitionMethod;
 
 /// A table's partitions and partitioning function.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

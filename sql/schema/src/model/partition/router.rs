@@ -13,8 +13,9 @@ use rutile_expr::{EvalContext, Expr, OnBadValue, SqlMode};
 
 use super::key_hash::KeyHash;
 use crate::model::TableInfo;
-use crate::model::partition::{PartitionMethod, PartitionValue, PartitionValues};
+use crate::model::partition::{PartitionValue, PartitionValues};
 use rutile_error::{Error, Result};
+use rutile_parser::ast::PartitionMethod;
 
 /// A byte that sorts after every key with the same prefix.
 const MAX_VALUE_BYTE: u8 = 0xFF;

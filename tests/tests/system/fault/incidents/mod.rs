@@ -22,7 +22,6 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use faults::{FAMILIES, Fault};
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -33,11 +32,12 @@ use rutile_tests::cluster::{Cluster, ClusterSpec, Role, sql};
 use rutile_tests::devices::Devices;
 use rutile_tests::tools::{self, env_number};
 use rutile_tests::wait::{TIMEOUT, holds_within};
-use service_manager::ServiceManager;
 
 use super::region_changes::RegionChanges;
 use super::runs::seed;
 use super::workload::Workloads;
+use faults::{FAMILIES, Fault};
+use service_manager::ServiceManager;
 
 const NODES: usize = 3;
 /// The findings about damage that may last until the node is replaced.

@@ -22,13 +22,13 @@ use crate::operator::scan::gather;
 use crate::operator::scan::row_batch::{BatchDecoder, FEW_ROWS, rows_spec};
 use crate::operator::scan::row_fetch::RowFetch;
 use crate::operator::{ExecContext, filter};
-use rutile_catalog::model::{HandleKind, IndexInfo, IndexKind, TableInfo};
-use rutile_catalog::table::index_kind::full_text::{scan_parts, search_syntax, term_range};
-use rutile_catalog::table::row::{Handle, PREFIX_LEN, handle_of_row_key, row_key, row_range};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::row_key_type;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::{AsOf, FullTextSearch};
+use rutile_schema::model::{HandleKind, IndexInfo, IndexKind, TableInfo};
+use rutile_schema::table::index_kind::full_text::{scan_parts, search_syntax, term_range};
+use rutile_schema::table::row::{Handle, PREFIX_LEN, handle_of_row_key, row_key, row_range};
 
 /// A range with at least this many keys is read by the coprocessor, which returns columns and caches them.
 const COPROCESSOR_KEYS_MIN: usize = 256;

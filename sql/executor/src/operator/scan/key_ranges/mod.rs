@@ -24,12 +24,12 @@ use self::position::{ValuePosition, locate_value};
 pub(crate) use self::spatial::SpatialSearch;
 use super::partitions;
 use crate::operator::scan::io_counts;
-use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
-use rutile_catalog::table::index::{encode_value, index_prefix, key_part};
-use rutile_catalog::table::row::{Handle, row_prefix, with_table_id};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::range::{AccessConditions, RangeExpr, RangeOp};
+use rutile_schema::model::{ColumnId, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
+use rutile_schema::table::index::{encode_value, index_prefix, key_part};
+use rutile_schema::table::row::{Handle, row_prefix, with_table_id};
 
 /// Returns the row key ranges that conditions on the handle select. Within each partition they are sorted and
 /// disjoint.

@@ -3,9 +3,6 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use rutile_catalog::model::{ColumnInfo, HandleKind, IndexInfo, IndexKind};
-use rutile_catalog::table::index_kind::payload;
-use rutile_catalog::table::index_kind::spatial::{self, Window};
 use rutile_client::KvPair;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
@@ -14,6 +11,9 @@ use rutile_planner::plan::logical::ROW_KEY_OFFSET;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::range::{AccessConditions, RangeExpr};
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::{ColumnInfo, HandleKind, IndexInfo, IndexKind};
+use rutile_schema::table::index_kind::payload;
+use rutile_schema::table::index_kind::spatial::{self, Window};
 
 /// A search for the union of some windows.
 pub(crate) struct SpatialSearch {

@@ -12,9 +12,9 @@ use rutile_expr::{EvalContext, Expr};
 use crate::operator::filter;
 use crate::operator::scan::key_ranges::SpatialSearch;
 use crate::operator::scan::row_batch::BatchDecoder;
-use rutile_catalog::model::HandleKind;
 use rutile_error::Result;
 use rutile_planner::plan::physical::{IndexLookup, TableAccess};
+use rutile_schema::model::HandleKind;
 
 /// The conditions of an index lookup that its entries can decide.
 pub(super) enum EntryFilter {

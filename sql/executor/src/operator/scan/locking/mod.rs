@@ -28,10 +28,10 @@ use rutile_client::{AbsentKey, LockOptions, LockWait};
 
 pub(crate) use self::reader::LockingReader;
 use crate::operator::{ExecContext, RowStream};
-use rutile_catalog::table::row::PREFIX_LEN;
 use rutile_error::Result;
 use rutile_planner::plan::logical::{LockClause, LockWaitPolicy};
 use rutile_planner::plan::physical::PhysicalPlan;
+use rutile_schema::table::row::PREFIX_LEN;
 
 /// Returns how a locking read waits for the locks of other transactions.
 fn lock_wait(clause: LockClause, ctx: &ExecContext) -> LockWait {

@@ -26,13 +26,13 @@ use crate::operator::scan::key_ranges::SpatialSearch;
 use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
 use crate::operator::scan::{gather, point_get};
 use crate::operator::{ExecContext, RowStream, filter, limit};
-use rutile_catalog::model::{IndexInfo, TableInfo};
-use rutile_catalog::table::index_kind::{entry_keys, handle_of_entry};
-use rutile_catalog::table::row::{PREFIX_LEN, decode_column, row_key, table_of_key};
 use rutile_error::{Error, Result};
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::logical::{LimitClause, LockClause, LockWaitPolicy};
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::index_kind::{entry_keys, handle_of_entry};
+use rutile_schema::table::row::{PREFIX_LEN, decode_column, row_key, table_of_key};
 
 /// Maximum number of keys in a page.
 const PAGE_ROWS_MAX: usize = 1024;
