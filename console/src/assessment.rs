@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rutile_catalog::ClusterTask;
-use rutile_catalog::peers::Peers;
 use rutile_client::Client;
+use rutile_cluster::peers::Peers;
+use rutile_cluster::tasks::ClusterTask;
 use rutile_error::panic::catch_panic;
 use rutile_health::{Finding, Severity, checks};
 use rutile_proto::release::Release;
@@ -126,7 +126,8 @@ impl Console {
     }
 
     async fn refresh_assessment(&self) -> rutile_error::Result<()> {
-        let is_assigned = with_timeout(self.instance.catalog.is_assigned(ClusterTask::Monitoring)).await;
+        let is_assigned =
+            with_timeout(self.instance.catalog.membership().is_assigned(ClusterTask::Monitoring)).await;
         let assessment = self.assess(if is_assigned == Ok(false) { Depth::Light } else { Depth::Full }).await;
         *self.assessment.lock() = Some(assessment);
         Ok(())

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use rutile_base::clock::now_ms;
-use rutile_catalog::meta;
 use rutile_client::Client;
+use rutile_cluster::records;
 use rutile_error::Result;
 use rutile_monitor::statements::BUCKET_ENDS;
 use serde::{Deserialize, Serialize};
@@ -110,7 +110,7 @@ impl HistorySample {
     pub async fn record(&self, client: &Client) -> Result<()> {
         for period in PERIODS {
             let slot = period.slot_of(self);
-            meta::update(
+            records::update(
                 client,
                 format!("{}{}", period.prefix(), slot % SLOTS).as_bytes(),
                 |stored: Option<HistorySample>| {
@@ -161,7 +161,7 @@ impl Period {
     ///
     /// Fails if the samples cannot be read from the cluster.
     pub async fn read(self, client: &Client) -> Result<Vec<HistorySample>> {
-        let mut samples: Vec<HistorySample> = meta::scan_records(client, self.prefix().as_bytes()).await?;
+        let mut samples: Vec<HistorySample> = records::scan_records(client, self.prefix().as_bytes()).await?;
         let first = self.first_slot();
         samples.retain(|sample| (first..first + SLOTS).contains(&self.slot_of(sample)));
         samples.sort_by_key(|sample| sample.until_s);

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, header};
 use ring::hmac;
 use rutile_auth::{Account, AuthPlugin, GlobalPrivilege as Global, SecurityContext, password};
 use rutile_base::clock::now_ms;
-use rutile_catalog::meta;
+use rutile_cluster::records;
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
 use rutile_net::client_certificate::TlsSession;
@@ -55,7 +55,7 @@ pub async fn secret(console: &Console) -> Result<&hmac::Key> {
         return Ok(key);
     }
     let mut secret = [0u8; 32];
-    meta::update(&console.instance.client, b"mconsole/k", |stored| {
+    records::update(&console.instance.client, b"mconsole/k", |stored| {
         secret = stored.unwrap_or_else(rand::random);
         Some(secret)
     })
@@ -148,7 +148,7 @@ async fn has_ended(console: &Console, id: &str) -> bool {
     let snapshot = console.instance.client.snapshot(rutile_proto::ids::Timestamp::MAX);
     if let Ok(Ok(Some(value))) =
         tokio::time::timeout(ENDED_SESSIONS_TIMEOUT, snapshot.get(ENDED_SESSIONS_KEY)).await
-        && let Ok(ended) = meta::decode(ENDED_SESSIONS_KEY, &value)
+        && let Ok(ended) = records::decode(ENDED_SESSIONS_KEY, &value)
     {
         *console.ended_sessions.lock() = ended;
     }
@@ -166,7 +166,7 @@ pub async fn log_out(console: &Console, user: &ConsoleUser) -> Result<()> {
         let sessions = ended.into_iter().flatten().chain([user.session.clone()]);
         Some(sessions.filter(|(_, until_s)| *until_s > now_ms() / 1000).collect())
     };
-    meta::update(&console.instance.client, ENDED_SESSIONS_KEY, change).await
+    records::update(&console.instance.client, ENDED_SESSIONS_KEY, change).await
 }
 
 /// Checks the credentials and returns a new session. `site` is the host name that the browser addressed.

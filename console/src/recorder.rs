@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rutile_base::clock::now_ms;
-use rutile_catalog::{ClusterTask, meta};
 use rutile_client::Client;
+use rutile_cluster::records;
+use rutile_cluster::tasks::ClusterTask;
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
 use rutile_monitor::statements::{PlanSample, Summary, Totals};
@@ -97,7 +98,7 @@ impl Recorder {
         let mut is_assigned = false;
         if !is_stopping {
             crate::login::secret(console).await?;
-            is_assigned = instance.catalog.is_assigned(ClusterTask::Monitoring).await?;
+            is_assigned = instance.catalog.membership().is_assigned(ClusterTask::Monitoring).await?;
             if is_assigned {
                 let assessment = console.recent_assessment(Depth::Light).await;
                 add_stores(&mut sample, &assessment.survey, client).await;
@@ -107,7 +108,7 @@ impl Recorder {
         sample.record(client).await?;
         for (id, snapshot) in &mut self.snapshots {
             if sample.statements.contains_key(id) && until_s > snapshot.described_s + DESCRIBE_INTERVAL_S {
-                meta::update(client, &Description::key(*id), |stored| {
+                records::update(client, &Description::key(*id), |stored| {
                     Some(snapshot.description(*id, stored))
                 })
                 .await?;
@@ -196,7 +197,7 @@ async fn add_stores(sample: &mut HistorySample, survey: &Survey, client: &Client
 
 /// Deletes the descriptions that no slot references any more.
 async fn sweep(client: &Client) -> Result<()> {
-    let descriptions: Vec<Description> = meta::scan_records(client, DESCRIPTIONS.as_bytes()).await?;
+    let descriptions: Vec<Description> = records::scan_records(client, DESCRIPTIONS.as_bytes()).await?;
     let mut referenced = BTreeSet::new();
     for period in PERIODS {
         referenced
@@ -204,7 +205,7 @@ async fn sweep(client: &Client) -> Result<()> {
     }
     for description in descriptions {
         if !referenced.contains(&description.id) {
-            meta::update(client, &Description::key(description.id), |_| None::<Description>).await?;
+            records::update(client, &Description::key(description.id), |_| None::<Description>).await?;
         }
     }
     Ok(())

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::peers::{PeerError, PeerRequest};
 use rutile_client::clock;
+use rutile_cluster::peers::{PeerError, PeerRequest};
 use rutile_engine::instance::Instance;
 use rutile_engine::instance::resource_groups::GroupUsage;
 use rutile_net::Vitals;

@@ -5,11 +5,11 @@ use std::time::Instant;
 use futures::future::join_all;
 use rutile_backup::task::BackupTask;
 use rutile_base::clock::{Reading, now_ms};
-use rutile_catalog::meta;
-use rutile_catalog::peers::{PeerError, Peers};
 use rutile_catalog::service::{system_zone, upgrade};
 use rutile_client::Client;
 use rutile_client::clock::ClusterClock;
+use rutile_cluster::peers::{PeerError, Peers};
+use rutile_cluster::registry;
 use rutile_net::{Vitals, http, strip_scheme};
 use rutile_proto::ids::StoreId;
 use rutile_proto::pdpb::ClockHistory;
@@ -152,7 +152,7 @@ impl ProcessStatus {
     async fn probe_sql_servers(client: &Client, peers: &Peers) -> rutile_error::Result<Vec<ProcessStatus>> {
         let read_at = Instant::now();
         let ts = client.timestamp().await?;
-        let servers = meta::servers(&client.snapshot(ts)).await?;
+        let servers = registry::servers(&client.snapshot(ts)).await?;
         peers.update(read_at, &servers);
         let probe = async |server: u64| {
             let status_address = peers.address_of(server)?;

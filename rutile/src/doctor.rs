@@ -1,7 +1,7 @@
 //! `rutile doctor`: runs the cluster health checks and prints the findings.
 
-use rutile_catalog::peers::Peers;
 use rutile_client::Client;
+use rutile_cluster::peers::Peers;
 use rutile_console::assessment::Assessment;
 use rutile_console::hot_spots;
 use rutile_health::checks::{self, TOPICS};

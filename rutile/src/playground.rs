@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use futures::future::{join_all, select_all};
 use rutile_base::supervisor;
-use rutile_catalog::peers::Peers;
 use rutile_client::Client;
+use rutile_cluster::peers::Peers;
 use rutile_kv::server::node::{self, Failure, StoreNode};
 use rutile_server::status::ExtraMetrics;
 use rutile_server::status_port::StatusPort;

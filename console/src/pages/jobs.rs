@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use rutile_backup::task::BackupTask;
 use rutile_catalog::meta;
-use rutile_catalog::meta::task::BackgroundTask;
+use rutile_cluster::background_task::BackgroundTask;
 use rutile_error::Result;
 use rutile_schema::model::job::JobState;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use rutile_catalog::meta;
+use rutile_cluster::records;
 use rutile_error::Result;
 use rutile_monitor::statements::PlanSample;
 
@@ -32,7 +32,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     let keys = costs.iter().map(|(id, _)| Description::key(*id).into()).collect();
     let descriptions = client.snapshot(client.timestamp().await?).batch_get(keys).await?;
     let described = costs.iter().filter_map(|(id, cost)| {
-        Some((meta::decode::<Description>(&[], descriptions.get(&Description::key(*id)[..])?).ok()?, cost))
+        Some((records::decode::<Description>(&[], descriptions.get(&Description::key(*id)[..])?).ok()?, cost))
     });
     Ok(html! {
         .bar { (request.periods(period)) span.quiet { "Sorted by total time across all SQL servers." } }

@@ -1,7 +1,7 @@
 //! `rutile ctl gc`: the GC safe point and everything that holds it back.
 
-use rutile_catalog::peers::Peers;
 use rutile_client::Client;
+use rutile_cluster::peers::Peers;
 use rutile_engine::instance::gc_report::GcReport;
 
 use crate::error::{Error, Result};

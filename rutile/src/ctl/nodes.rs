@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use rutile_catalog::peers::Peers;
 use rutile_client::Client;
+use rutile_cluster::peers::Peers;
 use rutile_console::assessment::Assessment;
 use rutile_pd::schedule::affinity::Gathering;
 use rutile_proto::ids::StoreId;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::segment::{Manifest, Segment, SpanBackup, SpanId};
 use rutile_catalog::meta;
+use rutile_cluster::auto_increment::sequence;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_parser::NameCase;
@@ -174,7 +175,7 @@ fn table_prefix(id: i64) -> Bytes {
 
 /// Returns the key ranges of the catalog records in a backup, in order. Databases come before programs and tables.
 pub fn catalog_ranges() -> Vec<KeyRange> {
-    meta::BACKUP_PREFIXES.into_iter().chain([meta::sequence::KEY_PREFIX]).map(KeyRange::prefix).collect()
+    meta::BACKUP_PREFIXES.into_iter().chain([sequence::KEY_PREFIX]).map(KeyRange::prefix).collect()
 }
 
 /// Selects the catalog records of a segment, and derives its spans from them.

@@ -1,7 +1,7 @@
 //! The cluster's most recent backup. The history of tasks is pruned, so it has a record of its own, at the key `m/B`.
 
-use rutile_catalog::meta;
 use rutile_client::Client;
+use rutile_cluster::records;
 use rutile_error::Result;
 use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ impl LastBackup {
     /// Fails if the records cannot be read.
     pub async fn read(client: &Client) -> Result<Option<LastBackup>> {
         let (finished, tasks) =
-            tokio::try_join!(meta::scan_records::<LastBackup>(client, KEY), BackupTask::list(client))?;
+            tokio::try_join!(records::scan_records::<LastBackup>(client, KEY), BackupTask::list(client))?;
         Ok(finished
             .into_iter()
             .chain(tasks.iter().map(BackupTask::last_backup))
@@ -38,7 +38,7 @@ impl LastBackup {
         let newer = |stored: Option<LastBackup>| {
             Some(stored.filter(|stored| stored.ts > self.ts).unwrap_or_else(|| self.clone()))
         };
-        if let Err(error) = meta::update(client, KEY, newer).await {
+        if let Err(error) = records::update(client, KEY, newer).await {
             tracing::warn!(%error, "failed to record the time of a backup");
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use rutile_catalog::meta::task::BackgroundTask;
+use rutile_cluster::background_task::BackgroundTask;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::BackupOptions;

@@ -28,8 +28,9 @@ use super::segment::{BackupBlock, KvChecksum, Segment, layers};
 use super::storage::BackupStorage;
 use super::target::{Renaming, RestoreTarget};
 use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc_ms};
-use rutile_catalog::meta::sequence::{self, Sequence};
 use rutile_catalog::{Catalog, meta};
+use rutile_cluster::auto_increment::sequence::{self, Sequence};
+use rutile_cluster::records;
 use rutile_ddl::definition::create_table::check_table_name;
 use rutile_ddl::{copy, logging};
 use rutile_error::{Error, Result};
@@ -316,7 +317,7 @@ impl Restorer<'_> {
         let owner = rand::random();
         let identity = (self.ts.0, fingerprint);
         let mut earlier = None;
-        meta::update(self.client, &self.key, |stored: Option<RestoreCheckpoint>| {
+        records::update(self.client, &self.key, |stored: Option<RestoreCheckpoint>| {
             earlier = stored
                 .filter(|checkpoint| checkpoint.identity == identity)
                 .map(|checkpoint| RestoreCheckpoint { owner, ..checkpoint });
@@ -341,7 +342,7 @@ impl Restorer<'_> {
             .await?;
         let checkpoint =
             RestoreCheckpoint { owner, identity, commit_ts: commit_ts.0, first_id, blocks_done: 0 };
-        meta::update(self.client, &self.key, |_| Some(checkpoint.clone())).await?;
+        records::update(self.client, &self.key, |_| Some(checkpoint.clone())).await?;
         Ok(checkpoint)
     }
 
@@ -395,12 +396,12 @@ impl Restorer<'_> {
     }
 
     async fn commit(&self, mut writes: Writes, owner: u64, next: Option<&RestoreCheckpoint>) -> Result<()> {
-        writes.insert(self.key.clone().into(), next.map(meta::encode).transpose()?.map(Bytes::from));
+        writes.insert(self.key.clone().into(), next.map(records::encode).transpose()?.map(Bytes::from));
         let mut retries = 0;
         loop {
             let txn = self.client.begin(TxnOptions::default()).await?;
             let stored: Option<RestoreCheckpoint> =
-                txn.get(&self.key).await?.map(|value| meta::decode(&self.key, &value)).transpose()?;
+                txn.get(&self.key).await?.map(|value| records::decode(&self.key, &value)).transpose()?;
             if stored.is_none_or(|checkpoint| checkpoint.owner != owner) {
                 return Err(backup_error("another session has taken over this restore"));
             }

@@ -15,9 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rutile_catalog::Catalog;
 use rutile_catalog::change_cursor::ChangeCursor;
-use rutile_catalog::{Catalog, ClusterTask, meta};
 use rutile_client::Client;
+use rutile_cluster::records;
+use rutile_cluster::tasks::ClusterTask;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{BackupKind, BackupOptions};
@@ -73,8 +75,9 @@ pub fn run_tasks(catalog: Arc<Catalog>, policy: StoragePolicy) -> BoxFuture<'sta
 /// Returns the tasks that this server should run, and those that it has yet to give up.
 async fn assigned_tasks(catalog: &Catalog) -> Result<Vec<BackupTask>> {
     let mut tasks = BackupTask::list(catalog.client()).await?;
-    let is_assigned = !tasks.is_empty() && catalog.is_assigned(ClusterTask::ContinuousBackup).await?;
-    tasks.retain(|task| is_assigned || task.runner == Some(catalog.server_id()));
+    let is_assigned =
+        !tasks.is_empty() && catalog.membership().is_assigned(ClusterTask::ContinuousBackup).await?;
+    tasks.retain(|task| is_assigned || task.runner == Some(catalog.membership().server_id()));
     Ok(tasks)
 }
 
@@ -112,11 +115,11 @@ struct Runner<'a> {
 
 impl Runner<'_> {
     async fn run(&self) -> Result<()> {
-        let server = self.catalog.server_id();
+        let server = self.catalog.membership().server_id();
         let key = task::key(self.location);
         let Some(seen) = BackupTask::read(self.client, self.location).await? else { return Ok(()) };
         if let Some(other) = seen.runner.filter(|runner| *runner != server)
-            && self.catalog.live_servers().await?.contains(&other)
+            && self.catalog.membership().live_servers().await?.contains(&other)
         {
             return Ok(());
         }
@@ -147,7 +150,7 @@ impl Runner<'_> {
     }
 
     async fn replace_runner(&self, key: &[u8], old: Option<u64>, new: Option<u64>) -> Result<()> {
-        meta::update(self.client, key, |stored: Option<BackupTask>| {
+        records::update(self.client, key, |stored: Option<BackupTask>| {
             stored.map(|task| if task.runner == old { BackupTask { runner: new, ..task } } else { task })
         })
         .await
@@ -157,7 +160,7 @@ impl Runner<'_> {
         loop {
             sleep(POLL).await;
             let task = BackupTask::read(self.client, self.location).await;
-            let is_assigned = self.catalog.is_assigned(ClusterTask::ContinuousBackup).await;
+            let is_assigned = self.catalog.membership().is_assigned(ClusterTask::ContinuousBackup).await;
             if task.is_ok_and(|task| task.is_none_or(|task| !self.owns(&task)))
                 || matches!(is_assigned, Ok(false))
             {
@@ -167,7 +170,7 @@ impl Runner<'_> {
     }
 
     fn owns(&self, task: &BackupTask) -> bool {
-        task.generation == self.generation && task.runner == Some(self.catalog.server_id())
+        task.generation == self.generation && task.runner == Some(self.catalog.membership().server_id())
     }
 
     /// Reads the task. Fails unless this runner owns it.
@@ -179,7 +182,7 @@ impl Runner<'_> {
     /// Changes the task. Fails unless this runner owns it, and it has not stopped.
     async fn update(&self, change: impl Fn(&mut BackupTask)) -> Result<()> {
         let mut is_changed = false;
-        meta::update(self.client, &task::key(self.location), |mut stored: Option<BackupTask>| {
+        records::update(self.client, &task::key(self.location), |mut stored: Option<BackupTask>| {
             is_changed = false;
             if let Some(task) = stored.as_mut().filter(|task| self.owns(task) && !task.is_stopped()) {
                 change(task);
@@ -489,7 +492,7 @@ impl Runner<'_> {
 async fn store_incident(client: &Client, key: &[u8], commit_ts: u64, error: &str) -> Result<Incident> {
     let incident = Incident { commit_ts, detected_ts: client.timestamp().await?.0 };
     let stop = |task| BackupTask { error: Some(error.to_owned()), incident: Some(incident), ..task };
-    meta::update(client, key, |stored: Option<BackupTask>| stored.map(stop)).await?;
+    records::update(client, key, |stored: Option<BackupTask>| stored.map(stop)).await?;
     Ok(incident)
 }
 

@@ -3,8 +3,8 @@
 //!
 //! A late commit or a recovery of the cluster stops a task until a BACKUP statement starts it again from a full backup.
 
-use rutile_catalog::meta;
 use rutile_client::Client;
+use rutile_cluster::records;
 use rutile_error::Result;
 use rutile_parser::ast::Backup;
 use rutile_proto::ids::Timestamp;
@@ -142,11 +142,11 @@ impl BackupTask {
     ///
     /// Fails if the scan fails or a record is corrupt.
     pub async fn list(client: &Client) -> Result<Vec<BackupTask>> {
-        meta::scan_records(client, PREFIX).await
+        records::scan_records(client, PREFIX).await
     }
 
     pub(super) async fn read(client: &Client, location: &str) -> Result<Option<BackupTask>> {
-        let tasks: Vec<BackupTask> = meta::scan_records(client, &key(location)).await?;
+        let tasks: Vec<BackupTask> = records::scan_records(client, &key(location)).await?;
         Ok(tasks.into_iter().find(|task| task.location == location))
     }
 
@@ -262,7 +262,7 @@ pub(super) async fn begin(
             ..TaskState::default()
         },
     };
-    meta::update(client, &key(location), |stored: Option<BackupTask>| {
+    records::update(client, &key(location), |stored: Option<BackupTask>| {
         let mut task = BackupTask { runner: stored.as_ref().and_then(|stored| stored.runner), ..new.clone() };
         if let Some(stored) = stored.filter(|stored| continues && is_running_log(stored)) {
             task.last = stored.last;
@@ -297,7 +297,7 @@ pub async fn enter_timeline(client: &Client) -> Result<()> {
         }
     };
     for task in BackupTask::list(client).await? {
-        meta::update(client, &key(&task.location), |stored: Option<BackupTask>| stored.map(stop)).await?;
+        records::update(client, &key(&task.location), |stored: Option<BackupTask>| stored.map(stop)).await?;
     }
     Ok(())
 }
@@ -310,7 +310,7 @@ pub async fn enter_timeline(client: &Client) -> Result<()> {
 pub async fn stop(client: &Client, url: &str) -> Result<bool> {
     let location = BackupStorage::parse_location(url)?.1;
     let mut stopped = None::<LastBackup>;
-    meta::update(client, &key(&location), |stored: Option<BackupTask>| {
+    records::update(client, &key(&location), |stored: Option<BackupTask>| {
         stopped = stored.as_ref().map(BackupTask::last_backup);
         None
     })

@@ -2,7 +2,7 @@
 //!
 //! | Values | Source |
 //! |---|---|
-//! | AUTO_INCREMENT, and the counter's part of AUTO_RANDOM | The table's [counter](crate::auto_increment) |
+//! | AUTO_INCREMENT, and the counter's part of AUTO_RANDOM | The table's [counter](rutile_cluster::auto_increment) |
 //! | with `AUTO_ID_CACHE = n` | A range on each server, which takes `n` values at a time from that counter |
 //! | Hidden row ids, whose order does not matter | A range on each server, reserved directly in the store |
 //! | Both kinds in a temporary table | An unbounded range |
@@ -18,8 +18,8 @@ use rutile_proto::ids::ClusterId;
 use tokio::sync::Mutex;
 
 use crate::Catalog;
-use crate::auto_increment::{CounterId, Demand, Series, try_commit};
-use crate::meta::sequence::{Sequence, decode_bound, encode_bound, key};
+use rutile_cluster::auto_increment::sequence::{Sequence, decode_bound, encode_bound, key};
+use rutile_cluster::auto_increment::{CounterId, Demand, Series, try_commit};
 use rutile_error::{Error, Result};
 use rutile_schema::model::{AUTO_ID_CACHE, ColumnInfo, TableId, TableInfo};
 use rutile_schema::table::{Handle, index};

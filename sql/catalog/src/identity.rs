@@ -12,11 +12,11 @@
 
 use std::sync::Arc;
 
+use rutile_cluster::metadata_lock::LockOwner;
 use rutile_error::{Error, Result};
 use rutile_schema::model::lock::{LockMode, LockRequest};
 use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, TableId, TableInfo};
 
-use crate::metadata_lock::LockOwner;
 use crate::{Catalog, auto_id};
 
 /// The values that a table with new IDs must not generate. The default excludes none.

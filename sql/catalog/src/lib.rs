@@ -1,10 +1,10 @@
 //! The catalog: the persistent form of the [`model`](rutile_schema::model), and each server's versioned snapshot of it.
 //!
-//! This crate also holds schema leases and metadata locks, collects optimizer statistics, and maintains vector
-//! indexes.
+//! [`Catalog`] commits schema changes and follows the changes of other servers, for which it uses the registry,
+//! the leases and the metadata locks of `rutile-cluster`. The other modules deal with the history of the schema:
+//! past versions, the recycle bin, and the deletion of dropped data.
 
 pub mod auto_id;
-pub mod auto_increment;
 pub mod change_cursor;
 pub mod display;
 pub mod encryption;
@@ -14,16 +14,10 @@ pub mod gc;
 pub mod history;
 pub mod identity;
 pub mod meta;
-pub mod metadata_lock;
-pub mod peers;
 pub mod recycle_bin;
-pub mod schema_use;
 pub mod service;
 pub mod short_uuid;
-pub mod statistics;
 pub mod temporary;
-pub mod vector_index;
 
 pub use self::service::Catalog;
 pub use self::service::job_counters::JobTotals;
-pub use self::service::tasks::ClusterTask;

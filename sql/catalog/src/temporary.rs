@@ -13,13 +13,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_base::{MemoryBudget, MemoryTracker, Reservation};
 use rutile_client::{Client, PrivateKeys};
+use rutile_cluster::schema_use::private_version;
 use rutile_proto::ids::ClusterId;
 use rutile_proto::key::KeyRange;
 use rutile_schema::model::{DatabaseInfo, InfoSchema, TableId, TableInfo};
 
 use super::meta::DroppedTable;
 use crate::auto_id;
-use crate::schema_use::private_version;
 
 /// The next temporary table ID in this process.
 static NEXT_ID: AtomicI64 = AtomicI64::new(TableId::FIRST_TEMPORARY.0);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rutile_auth::{AccountName, Privileges};
 use rutile_catalog::Catalog;
-use rutile_catalog::metadata_lock::LockSet;
+use rutile_cluster::metadata_lock::LockSet;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::Statement;

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use rutile_catalog::metadata_lock::{LockSet, LockWait, Precedence};
 use rutile_catalog::service::Catalog;
+use rutile_cluster::metadata_lock::{LockSet, LockWait, Precedence};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::NameCase;

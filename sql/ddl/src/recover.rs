@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use rutile_auth::Privileges;
 use rutile_catalog::meta::recycle_bin::{self as stored, BinEntry, BinObject, Operation};
-use rutile_catalog::metadata_lock::LockSet;
 use rutile_catalog::recycle_bin::{self, Limits};
 use rutile_catalog::{Catalog, auto_id};
+use rutile_cluster::metadata_lock::LockSet;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{DroppedName, DroppedObject, EventStatus, ObjectName, ProgramKind, RecycleBin};

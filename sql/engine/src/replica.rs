@@ -13,9 +13,10 @@ use futures::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
 use rutile_base::clock;
 use rutile_base::redact::UserData;
+use rutile_catalog::Catalog;
 use rutile_catalog::meta::replica::{Fence, Progress, Record};
-use rutile_catalog::{Catalog, ClusterTask};
 use rutile_client::Snapshot;
+use rutile_cluster::tasks::ClusterTask;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
@@ -185,7 +186,7 @@ async fn should_run(instance: &Instance, job: &ReplicaJob) -> Option<bool> {
         return Some(false);
     }
     // A new attempt repeats the unfinished part of a copy or of a large transaction.
-    instance.catalog.is_assigned_undisputed(ClusterTask::Replication).await.ok()
+    instance.catalog.membership().is_assigned_undisputed(ClusterTask::Replication).await.ok()
 }
 
 /// Runs the job in a new epoch, until it fails or this server should no longer run it.

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use rutile_base::redact::UserData;
 use rutile_base::{background, clock};
-use rutile_catalog::ClusterTask;
 use rutile_catalog::meta::ttl_jobs::{self, TtlJob};
 use rutile_catalog::service::now_ms;
+use rutile_cluster::tasks::ClusterTask;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_executor::dml::expire::{self, ExpiredKeys};
@@ -131,7 +131,7 @@ impl Worker {
         if !(has_tables || has_records) || self.is_paused() {
             return Ok(false);
         }
-        if !catalog.is_assigned(ClusterTask::RowExpiry).await? {
+        if !catalog.membership().is_assigned(ClusterTask::RowExpiry).await? {
             *assigned = None;
             return Ok(false);
         }

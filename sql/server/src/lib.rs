@@ -34,10 +34,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rutile_base::{MemoryTracker, cpu, supervisor};
 use rutile_catalog::Catalog;
-use rutile_catalog::peers::Peers;
-use rutile_catalog::statistics::worker::StatsWorker;
 use rutile_client::Client;
 use rutile_client::clock::ClusterClock;
+use rutile_cluster::peers::Peers;
 use rutile_ddl::job::context::JobHost;
 use rutile_ddl::job::failover;
 use rutile_engine::config::Config;
@@ -48,6 +47,7 @@ use rutile_engine::replica;
 use rutile_engine::session::serve_explain_requests;
 use rutile_engine::variables::value_by_name;
 use rutile_parser::NameCase;
+use rutile_statistics::worker::StatsWorker;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -65,6 +65,15 @@ const EXCESS_SOCKETS_MAX: usize = 16;
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct StartError(pub String);
+
+/// Maintains the vector indexes until the catalog stops.
+fn start_vector_maintenance(instance: &Instance) {
+    let catalog = Arc::clone(&instance.catalog);
+    let client = catalog.client().clone();
+    let stop = catalog.stop_token();
+    let indexes = Arc::clone(&instance.vector_indexes);
+    supervisor::spawn("vector-maintenance", indexes.maintain(client, move || catalog.snapshot(), stop));
+}
 
 /// Returns the cluster's `lower_case_table_names`. A new cluster gets the `configured` value, and any other must have it.
 async fn name_case(client: &Client, configured: Option<NameCase>) -> Result<NameCase, StartError> {
@@ -146,6 +155,7 @@ impl Server {
             let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
             rutile_catalog::service::release::exclude_servers(&client).await.map_err(refused)?;
             let instance = Instance::new(config, client, catalog);
+            start_vector_maintenance(&instance);
             serve_explain_requests(&instance);
             let activated = instance.activate_stored_variables().await;
             activated.map_err(|e| StartError(format!("cannot update the stored variables: {e}")))?;
@@ -223,6 +233,7 @@ impl Server {
             let jobs = JobHost {
                 catalog: Arc::clone(&instance.catalog),
                 statistics: Arc::clone(&instance.statistics),
+                vector_indexes: Arc::clone(&instance.vector_indexes),
                 memory: Arc::new(MemoryTracker::with_budget(&instance.memory, 0)),
             };
             let clones = rutile_backup::clone::resume_abandoned(jobs.clone());

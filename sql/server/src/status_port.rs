@@ -8,7 +8,7 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use rutile_base::supervisor;
-use rutile_catalog::peers::Peers;
+use rutile_cluster::peers::Peers;
 use rutile_net::AccessPolicy;
 use tokio::net::TcpListener;
 use tokio::sync::watch;

@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rutile_catalog::meta;
 use rutile_catalog::meta::replica::ReplicaAccess;
-use rutile_catalog::meta::sequence::{self, Sequence};
-use rutile_catalog::metadata_lock::{LockOwner, LockSet};
 use rutile_catalog::service::active_changes::ChangeGuard;
-use rutile_catalog::service::liveness::LeasedLocks;
+use rutile_catalog::service::leased_locks::LeasedLocks;
 use rutile_catalog::service::{IdAllocator, now_ms};
-use rutile_catalog::{ClusterTask, auto_id};
+use rutile_catalog::{auto_id, meta};
 use rutile_client::{KvPair, Snapshot};
+use rutile_cluster::auto_increment::sequence::{self, Sequence};
+use rutile_cluster::metadata_lock::{LockOwner, LockSet};
+use rutile_cluster::registry;
+use rutile_cluster::tasks::ClusterTask;
 use rutile_ddl::job::context::JobHost;
 use rutile_ddl::job::ownership::JobOwnership;
 use rutile_ddl::job::progress::{ProgressTracker, StopReason};
@@ -434,11 +435,12 @@ async fn adopt_abandoned(host: &JobHost) -> Result<bool> {
     if jobs.is_empty() {
         return Ok(false);
     }
-    let assignment = catalog.task_assignment().await?;
+    let assignment = catalog.membership().task_assignment().await?;
     let is_assigned = assignment.is_local(ClusterTask::JobFailover);
     let responding: Vec<u64> = assignment.servers().collect();
     for job in jobs {
-        if (job.server == catalog.server_id() || is_assigned && !responding.contains(&job.server))
+        if (job.server == catalog.membership().server_id()
+            || is_assigned && !responding.contains(&job.server))
             && let Some(guard) = catalog.register_job(job.id)
         {
             adopt(&job, guard, host).await?;
@@ -452,7 +454,7 @@ async fn adopt(job: &DdlJob, guard: ChangeGuard, host: &JobHost) -> Result<()> {
     // Progress that the previous owner saves later is only repeated.
     let newest = catalog.client().snapshot(Timestamp::MAX);
     let saved = meta::progress(&newest, job.id).await?;
-    let is_orderly = meta::has_stopped_in_order(&newest, job.server).await?;
+    let is_orderly = registry::has_stopped_in_order(&newest, job.server).await?;
     let position = (JobStage::Copying, saved.as_ref().map_or(0, |saved| saved.rows_finished));
     let mut adopted = None;
     catalog

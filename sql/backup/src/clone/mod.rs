@@ -188,6 +188,7 @@ pub fn create<'a>(
         let host = JobHost {
             catalog: Arc::clone(catalog),
             statistics: Arc::clone(&ctx.statistics),
+            vector_indexes: Arc::clone(&ctx.vector_indexes),
             memory: Arc::clone(&ctx.memory),
         };
         let (progress, running) = CloneRunner::new(job, None, host, lock_owner)?.start(guard);

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use rutile_catalog::ClusterTask;
 use rutile_catalog::meta::binlog as catalog_log;
 use rutile_catalog::meta::binlog::FollowedRecord;
 use rutile_client::{FeedEvent, FeedOptions, KeyChange, clock};
+use rutile_cluster::tasks::ClusterTask;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
@@ -98,9 +98,9 @@ impl Binlog {
     /// renewal of a busy server must not be enough to depose its sequencer then.
     async fn may_lead(&self, checkpoint: Timestamp) -> Result<bool> {
         if clock::age_ms(checkpoint) < LONG_LAG_MS {
-            self.catalog.is_assigned(ClusterTask::Binlog).await
+            self.catalog.membership().is_assigned(ClusterTask::Binlog).await
         } else {
-            self.catalog.is_assigned_undisputed(ClusterTask::Binlog).await
+            self.catalog.membership().is_assigned_undisputed(ClusterTask::Binlog).await
         }
     }
 
@@ -199,7 +199,7 @@ impl Binlog {
     /// On the assigned server, advances the GC safe point, applies retention and deletes purged records. Also completes
     /// an interrupted statement that turned the log on or off.
     async fn maintain_once(&self, is_interrupted: bool) -> Result<()> {
-        if !self.catalog.is_assigned(ClusterTask::Binlog).await? {
+        if !self.catalog.membership().is_assigned(ClusterTask::Binlog).await? {
             return Ok(());
         }
         if is_interrupted {

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use rutile_catalog::meta;
 use rutile_client::{Client, KvPair, ScanOptions, Snapshot, TxnOptions};
+use rutile_cluster::records;
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
@@ -119,7 +119,7 @@ impl FileRecord {
     ///
     /// Fails if the record cannot be encoded.
     pub fn to_write(self) -> Result<Write> {
-        Ok((key(FILE, self.start), Some(meta::encode(&self)?.into())))
+        Ok((key(FILE, self.start), Some(records::encode(&self)?.into())))
     }
 }
 
@@ -311,7 +311,7 @@ fn head_key() -> Vec<u8> {
 }
 
 fn decode_head(value: Option<Bytes>) -> Result<Head> {
-    value.map_or_else(|| Ok(Head::default()), |value| meta::decode(&head_key(), &value))
+    value.map_or_else(|| Ok(Head::default()), |value| records::decode(&head_key(), &value))
 }
 
 pub fn corrupt(address: u64) -> Error {
@@ -363,7 +363,7 @@ pub async fn update(
             return Ok(head);
         }
         head.revision += 1;
-        txn.put(head_key(), meta::encode(&head)?)?;
+        txn.put(head_key(), records::encode(&head)?)?;
         for (key, value) in writes {
             match value {
                 Some(value) => txn.put(key.clone(), value.clone())?,
@@ -389,7 +389,7 @@ pub async fn files(snapshot: &Snapshot, head: &Head) -> Result<Vec<FileRecord>> 
         return Ok(head.current.into_iter().collect());
     }
     let pairs = snapshot.scan(range(FILE, head.start(), head.end), ScanOptions::default()).collect().await?;
-    pairs.iter().map(|pair| meta::decode(&pair.key, &pair.value)).collect()
+    pairs.iter().map(|pair| records::decode(&pair.key, &pair.value)).collect()
 }
 
 /// Reads the file that contains a retained address.

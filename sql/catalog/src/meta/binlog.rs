@@ -11,11 +11,10 @@ use rutile_proto::codec;
 use rutile_proto::key::KeyRange;
 
 pub use super::schema_diff::SchemaDiff;
-use super::{DATABASE_PREFIX, SCHEMA_DIFF_PREFIX, TABLE_PREFIX, decode, decode_table};
+use super::{DATABASE_PREFIX, SCHEMA_DIFF_PREFIX, TABLE_PREFIX, decode_table};
+use rutile_cluster::records::decode;
 use rutile_error::{Error, Result};
-use rutile_schema::model::{
-    CatalogChange, DatabaseId, DatabaseInfo, LoggedStatement, TableId, TableInfo, TableKind,
-};
+use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId, TableInfo, TableKind};
 
 /// A transaction that deletes a key with this prefix is left out of the log. No such key ever exists.
 pub const UNLOGGED_PREFIX: &[u8] = b"m/u";
@@ -66,7 +65,7 @@ pub fn decode_record(key: &[u8], value: Option<&[u8]>) -> Result<Option<Followed
 }
 
 /// Returns whether changes to the rows of a table are logged. A table that is still being created is not: its
-/// rows follow its definition as [`LoggedStatement::contents`].
+/// rows follow its definition as `LoggedStatement::contents`.
 pub fn is_logged(database: &DatabaseInfo, table: &TableInfo) -> bool {
     database.id.0 > 0
         && table.kind == TableKind::Base

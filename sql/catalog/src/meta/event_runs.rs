@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
 use rutile_client::{Client, ScanOptions, Snapshot, TxnOptions, clock};
+use rutile_cluster::records::{decode, encode, id_key};
 use rutile_error::Result;
 use rutile_parser::ast::ProgramKind;
 use rutile_proto::key::KeyRange;
 use rutile_schema::model::{ProgramKey, StoredProgram};
 
-use super::{PROGRAM_PREFIX, decode, encode, for_each_program, id_key, program_key};
+use super::{PROGRAM_PREFIX, for_each_program, program_key};
 
 const PREFIX: &[u8] = b"m/e";
 /// A run that is further ahead of the cluster time than this belongs to a time before the clocks were set back.

@@ -15,7 +15,7 @@
 //! m/T table_id              TtlJob as JSON: the progress of row expiry; see `ttl_jobs`
 //! m/s server_id             ServerEntry as JSON: an SQL server and the definitions it may use
 //! m/S                       IDs of the last servers that stopped in order while they ran jobs, as JSON
-//! m/N                       the claimed server numbers as JSON; see `peers`
+//! m/N                       the claimed server numbers as JSON; see `rutile_cluster::peers`
 //! m/a                       last schema version that changed accounts, decimal
 //! m/b                       Bindings as JSON: global plan bindings
 //! m/B                       the most recent backup as JSON; see `rutile_backup::LastBackup`
@@ -33,7 +33,7 @@
 //! m/h job_id                Subtasks as JSON: backfill work assigned to other servers
 //! m/g table_id              DroppedTable as JSON: data awaiting deletion
 //! m/G, m/H                  the recycle bin; see `recycle_bin`
-//! m/i                       the leader of the AUTO_INCREMENT counters as JSON; see `auto_increment`
+//! m/i                       the leader of the AUTO_INCREMENT counters as JSON; see `rutile_cluster::auto_increment`
 //! m/C                       the cluster ID whose timeline has been entered, decimal; see `timeline`
 //! m/o, m/u                  whether the binary log is enabled; unlogged transactions; see `binlog`
 //! m/x, m/y, m/z             prepared XA transactions; see `prepared`
@@ -47,48 +47,41 @@
 #![allow(clippy::missing_errors_doc)]
 
 pub mod binlog;
-pub mod endpoint;
 pub mod event_runs;
 pub mod name_case;
 pub mod prepared;
 pub mod recycle_bin;
 pub mod replica;
 pub(crate) mod schema_diff;
-pub mod sequence;
-pub mod task;
 pub mod timeline;
 pub mod ttl_jobs;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc};
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
-use rutile_base::Reservation;
-use rutile_client::{Client, ReadView, ScanOptions, Snapshot, Transaction, TxnOptions};
-use rutile_expr::types::geometry::SpatialSystems;
-use rutile_proto::codec;
-use rutile_proto::ids::Timestamp;
-use rutile_proto::key::KeyRange;
-use serde::de::DeserializeOwned;
+use bytes::{Bytes};
+use futures::future::{BoxFuture};
+use rutile_auth::{Account, AccountName, AccountSet};
+use rutile_base::{Reservation};
+use rutile_client::{Client, ReadView, ScanOptions, Snapshot, Transaction};
+use rutile_cluster::auto_increment::{sequence};
+use rutile_cluster::records::{decode, encode, id_at, id_key, update};
+use rutile_error::{Error, Result};
+use rutile_expr::types::geometry::{SpatialSystems};
+use rutile_parser::{NameCase};
+use rutile_proto::{codec};
+use rutile_proto::ids::{Timestamp};
+use rutile_proto::key::{KeyRange};
+use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo};
+use rutile_schema::model::binding::{Bindings};
+use rutile_schema::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
+use rutile_schema::model::resource_group::{ResourceGroups};
+use rutile_schema::model::variables::{StoredVariables};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::de::{DeserializeOwned};
+use serde_json::{Value};
 
 use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
-use crate::schema_use::VersionsInUse;
-use rutile_auth::{Account, AccountName, AccountSet};
-use rutile_error::{Error, Result};
-use rutile_parser::NameCase;
-use rutile_schema::model::binding::Bindings;
-use rutile_schema::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
-use rutile_schema::model::resource_group::ResourceGroups;
-use rutile_schema::model::variables::StoredVariables;
-use rutile_schema::model::{
-    CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo,
-};
-
-const UPDATE_RETRIES_MAX: u32 = 10;
-const STOPPED_SERVERS_MAX: usize = 256;
 
 const VERSION_KEY: &[u8] = b"m/v";
 /// Follows the number in the record of the schema version. Incompatible releases expect a plain number, so they can
@@ -104,11 +97,7 @@ pub const RSA_KEY: &[u8] = b"m/w";
 const DATABASE_PREFIX: &[u8] = b"m/d";
 const TABLE_PREFIX: &[u8] = b"m/t";
 const PROGRAM_PREFIX: &[u8] = b"m/r";
-/// Release 0.4 started some records of tables and jobs with one of these markers, which carry no information.
-const MARKERS: [&[u8]; 2] = [b"triggers:", b"gated:"];
 const DROPPED_PREFIX: &[u8] = b"m/g";
-const SERVER_PREFIX: &[u8] = b"m/s";
-const STOPPED_SERVERS_KEY: &[u8] = b"m/S";
 const SCHEMA_DIFF_PREFIX: &[u8] = b"m/c";
 const JOB_PREFIX: &[u8] = b"m/j";
 const CLONE_PREFIX: &[u8] = b"m/K";
@@ -152,51 +141,6 @@ pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChan
         None if key == SPATIAL_SYSTEMS_KEY => CatalogChange::PutSpatialSystems(decode(key, value)?),
         None => return Ok(None),
     }))
-}
-
-/// The memory of the dropped and replaced definitions that one server still holds.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RetainedSizes {
-    pub total_bytes: usize,
-    /// By name, because a database can be dropped and created again.
-    pub database_bytes: BTreeMap<String, usize>,
-}
-
-/// The registry entry of an SQL server.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServerEntry {
-    /// Lease expiration, as the physical part of a cluster timestamp in milliseconds.
-    pub until_ms: u64,
-    /// The oldest versions in use, per table.
-    #[serde(default)]
-    pub in_use: VersionsInUse,
-    /// The server's release. Releases up to 0.2.0 do not write it.
-    #[serde(default)]
-    pub release: Option<String>,
-    /// The server's liveness lease. There is none on TiKV.
-    #[serde(default)]
-    pub liveness: Option<rutile_proto::ids::LeaseId>,
-    /// The liveness lease of the previous process on the server's data directory, which is certainly dead.
-    #[serde(default)]
-    pub predecessor: Option<rutile_proto::ids::LeaseId>,
-    /// The metadata locks that concern other servers.
-    #[serde(default)]
-    pub locks: crate::metadata_lock::ServerLocks,
-    /// The server's RPC endpoint. Releases up to 0.4 do not write it.
-    #[serde(default)]
-    pub endpoint: Option<endpoint::PeerEndpoint>,
-    /// Whether the server's system clock is so far off that object stores may refuse its signatures.
-    #[serde(default)]
-    pub has_wrong_clock: bool,
-    /// The [time zone of the process](rutile_expr::SystemZone::of_process). Release 0.5 does not write it.
-    #[serde(default)]
-    pub time_zone: Option<String>,
-    /// The `memory-limit` of the process. Release 0.5 does not write it.
-    #[serde(default)]
-    pub memory_limit_bytes: Option<usize>,
-    /// The dropped definitions that the server still holds. Release 0.5 does not write it.
-    #[serde(default)]
-    pub retained: RetainedSizes,
 }
 
 /// A dropped table or index whose data has not been deleted yet.
@@ -276,47 +220,13 @@ pub struct LoadedSchema {
     pub databases: Vec<(DatabaseInfo, Vec<TableInfo>)>,
 }
 
-fn id_key(prefix: &[u8], ids: &[i64]) -> Vec<u8> {
-    let mut key = prefix.to_vec();
-    for id in ids {
-        codec::encode_i64(&mut key, *id);
-    }
-    key
-}
-
 /// Returns the key of a table's definition.
 pub fn table_key(database: DatabaseId, table: TableId) -> Vec<u8> {
     id_key(TABLE_PREFIX, &[database.0, table.0])
 }
 
-/// Serializes a catalog record, and reads it back, because one that cannot be decoded would keep every server from starting.
-///
-/// # Errors
-///
-/// Fails if either step does, for example because the value is nested too deeply.
-pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>> {
-    let encoded =
-        serde_json::to_vec(value).and_then(|bytes| serde_json::from_slice::<T>(&bytes).map(|_| bytes));
-    encoded
-        .map_err(|error| Error::internal(format!("the definition cannot be stored in the catalog: {error}")))
-}
-
-/// Deserializes a catalog record. `key` is used only in the error message.
-pub fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T> {
-    let unmarked = MARKERS.into_iter().find_map(|marker| value.strip_prefix(marker));
-    serde_json::from_slice(unmarked.unwrap_or(value)).map_err(|error| {
-        Error::internal(format!("the catalog record at {} is corrupt: {error}", hex::encode(key)))
-    })
-}
-
 fn decode_table(key: &[u8], value: &[u8]) -> Result<TableInfo> {
     decode(key, value).map(TableInfo::shared)
-}
-
-/// Returns the ID that follows the first `offset` bytes of a key.
-fn id_at(key: &[u8], offset: usize) -> Result<i64> {
-    codec::decode_i64(&mut key.get(offset..).unwrap_or_default())
-        .map_err(|_| Error::internal(format!("the catalog key {} is corrupt", hex::encode(key))))
 }
 
 /// Runs work that grows with the catalog on another thread.
@@ -355,41 +265,6 @@ pub(crate) async fn upgrade_version_record(client: &Client) -> Result<()> {
         None => record,
     };
     update(client, VERSION_KEY, |record: Option<Value>| record.map(upgrade)).await
-}
-
-/// Reads the latest version of all records with this key prefix.
-pub async fn scan_records<T: DeserializeOwned>(client: &Client, prefix: &[u8]) -> Result<Vec<T>> {
-    let pairs = client
-        .snapshot(client.timestamp().await?)
-        .scan(KeyRange::prefix(prefix), ScanOptions::default())
-        .collect()
-        .await?;
-    pairs.iter().map(|pair| decode(&pair.key, &pair.value)).collect()
-}
-
-/// Atomically updates a record that is not part of the schema. `None` means that the record does not exist.
-/// `change` may run several times.
-///
-/// # Errors
-///
-/// Fails if the record is corrupt or the transaction still fails after retries.
-pub async fn update<T: Serialize + DeserializeOwned>(
-    client: &Client,
-    key: &[u8],
-    mut change: impl FnMut(Option<T>) -> Option<T>,
-) -> Result<()> {
-    let mut retries = 0;
-    loop {
-        let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
-        match change(txn.get(key).await?.map(|value| decode(key, &value)).transpose()?) {
-            Some(record) => txn.put(key.to_vec(), encode(&record)?)?,
-            None => txn.delete(key.to_vec())?,
-        }
-        match txn.commit().await {
-            Err(error) if error.is_retryable_transaction() && retries < UPDATE_RETRIES_MAX => retries += 1,
-            result => return Ok(result.map(drop)?),
-        }
-    }
 }
 
 /// Reads only the schema version. Servers poll it to detect changes, without needing a timestamp.
@@ -805,21 +680,6 @@ impl<'a> Meta<'a> {
         })
     }
 
-    /// Writes a server's entry.
-    pub fn put_server(&self, id: u64, entry: &ServerEntry) -> Result<()> {
-        Ok(self.txn.put(id_key(SERVER_PREFIX, &[id as i64]), encode(entry)?)?)
-    }
-
-    /// Returns whether a server has an entry.
-    pub async fn has_server(&self, id: u64) -> Result<bool> {
-        Ok(self.view.get(&id_key(SERVER_PREFIX, &[id as i64])).await?.is_some())
-    }
-
-    /// Deletes a server's entry.
-    pub fn delete_server(&self, id: u64) -> Result<()> {
-        Ok(self.txn.delete(id_key(SERVER_PREFIX, &[id as i64]))?)
-    }
-
     /// Deletes the record of a dropped table after its data has been deleted.
     pub fn delete_dropped(&self, dropped: &DroppedTable) -> Result<()> {
         Ok(self.txn.delete(dropped_key(dropped))?)
@@ -828,36 +688,6 @@ impl<'a> Meta<'a> {
 
 fn dropped_key(dropped: &DroppedTable) -> Vec<u8> {
     id_key(DROPPED_PREFIX, &[dropped.table.0, dropped.index.unwrap_or(0)])
-}
-
-/// Reads the entries of all SQL servers, ordered by ID.
-pub async fn servers(snapshot: &Snapshot) -> Result<Vec<(u64, ServerEntry)>> {
-    let pairs = snapshot.scan(KeyRange::prefix(SERVER_PREFIX), ScanOptions::default()).collect().await?;
-    let mut servers = Vec::with_capacity(pairs.len());
-    for pair in &pairs {
-        let id = codec::decode_i64(&mut &pair.key[SERVER_PREFIX.len()..])
-            .map_err(|_| Error::internal(format!("the catalog key {} is corrupt", hex::encode(&pair.key))))?;
-        servers.push((id as u64, decode(&pair.key, &pair.value)?));
-    }
-    Ok(servers)
-}
-
-/// Records that a server stops in order, so that its jobs are not suspected of having stopped it.
-pub(crate) async fn record_orderly_stop(client: &Client, server: u64) -> Result<()> {
-    let add = |earlier: Option<Vec<u64>>| -> Option<Vec<u64>> {
-        Some([server].into_iter().chain(earlier.unwrap_or_default()).take(STOPPED_SERVERS_MAX).collect())
-    };
-    update(client, STOPPED_SERVERS_KEY, add).await
-}
-
-/// Returns whether a server that ran jobs has stopped in order.
-///
-/// # Errors
-///
-/// Fails if the read fails or the record is corrupt.
-pub async fn has_stopped_in_order(snapshot: &Snapshot, server: u64) -> Result<bool> {
-    let Some(record) = snapshot.get(STOPPED_SERVERS_KEY).await? else { return Ok(false) };
-    Ok(decode::<Vec<u64>>(STOPPED_SERVERS_KEY, &record)?.contains(&server))
 }
 
 /// Returns the key of a job's record.
@@ -933,16 +763,4 @@ pub fn dropped_tables(snapshot: &Snapshot) -> BoxFuture<'_, Result<Vec<DroppedTa
         let pairs = snapshot.scan(KeyRange::prefix(DROPPED_PREFIX), ScanOptions::default()).collect().await?;
         pairs.iter().map(|pair| decode(&pair.key, &pair.value)).collect()
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    #[test]
-    fn record_that_cannot_be_read_back_is_refused() {
-        let nested = |depth| (0..depth).fold(Value::Null, |inner, _| json!([inner]));
-        assert!(super::encode(&nested(100)).is_ok());
-        assert!(super::encode(&nested(200)).is_err());
-    }
 }

@@ -4,10 +4,11 @@
 //! catalog that has a version but no record was therefore created by a release up to 0.4.
 
 use rutile_client::{Client, Snapshot};
+use rutile_cluster::records::{decode, update};
 use rutile_error::Result;
 use rutile_parser::NameCase;
 
-use super::{decode, latest_version, update};
+use super::latest_version;
 
 const KEY: &[u8] = b"m/L";
 

@@ -11,7 +11,7 @@ use rutile_client::{Client, ScanOptions, Snapshot};
 use rutile_proto::key::KeyRange;
 use serde::{Deserialize, Serialize};
 
-use super::{decode, id_key, scan_records};
+use rutile_cluster::records::{decode, id_key, scan_records};
 use rutile_error::Result;
 use rutile_parser::ast::Xid;
 use rutile_schema::model::{TableDelta, TableId};

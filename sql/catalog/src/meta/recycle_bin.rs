@@ -14,7 +14,8 @@ use rutile_client::{ScanOptions, Snapshot};
 use rutile_proto::key::KeyRange;
 use serde::{Deserialize, Serialize};
 
-use super::{Meta, decode, encode, id_key};
+use super::Meta;
+use rutile_cluster::records::{decode, encode, id_key};
 use rutile_error::Result;
 use rutile_schema::model::{DatabaseInfo, StoredProgram, TableId, TableInfo};
 

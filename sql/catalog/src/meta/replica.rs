@@ -11,14 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_client::{Client, LockOptions, Snapshot, Transaction, TxnMode, TxnOptions};
+use rutile_cluster::records::{UPDATE_RETRIES_MAX, decode, encode, update};
 use rutile_error::{Error, Result};
 use rutile_schema::model::job::{JobId, JobState};
 use rutile_schema::model::replica::{BinlogPosition, Checkpoint, ReplicaJob, StatementId};
 use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use super::{UPDATE_RETRIES_MAX, decode, encode, update};
 
 /// The key of the [`Progress`].
 pub const PROGRESS_KEY: &[u8] = b"m/Pp";

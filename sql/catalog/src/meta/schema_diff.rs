@@ -10,6 +10,7 @@ use rutile_proto::key::KeyRange;
 use serde::{Deserialize, Serialize};
 
 use crate::meta;
+use rutile_cluster::records;
 use rutile_error::Result;
 use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, LoggedStatement, ProgramKey, TableId};
 
@@ -186,13 +187,13 @@ pub async fn between(snapshot: &Snapshot, older: i64, newer: i64) -> Result<Opti
         return Ok(Some(merged));
     }
     // The logged statements can be long, so the diffs are read page by page.
-    let key_after = |version: i64| meta::id_key(meta::SCHEMA_DIFF_PREFIX, &[version + 1]);
+    let key_after = |version: i64| records::id_key(meta::SCHEMA_DIFF_PREFIX, &[version + 1]);
     let mut scanner =
         snapshot.scan(KeyRange::new(key_after(older), key_after(newer)), ScanOptions::default());
     let mut reached = older;
     while let Some(page) = scanner.next_page().await? {
         for pair in page {
-            merged.merge(meta::decode(&pair.key, &pair.value)?);
+            merged.merge(records::decode(&pair.key, &pair.value)?);
             reached += 1;
         }
     }

@@ -6,11 +6,12 @@
 
 use bytes::Bytes;
 use rutile_client::{Client, Snapshot, TxnOptions};
+use rutile_cluster::auto_increment::sequence::{self, Sequence, decode_bound, encode_bound};
+use rutile_cluster::records::{UPDATE_RETRIES_MAX, decode, encode};
 use rutile_error::Result;
 use rutile_schema::model::{HandleKind, TableKind};
 
-use super::sequence::{self, Sequence, decode_bound, encode_bound};
-use super::{LAST_ID_KEY, UPDATE_RETRIES_MAX, decode, encode, last_id, load};
+use super::{LAST_ID_KEY, last_id, load};
 
 const CLUSTER_ID_KEY: &[u8] = b"m/C";
 const TABLE_ID_MARGIN: i64 = 1_000_000;

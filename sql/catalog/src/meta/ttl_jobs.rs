@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 
 use rutile_client::Client;
+use rutile_cluster::records::{id_key, scan_records, update};
 use rutile_error::Result;
 use rutile_schema::model::{TableId, TtlInfo};
 use serde::{Deserialize, Serialize};
-
-use super::{id_key, scan_records, update};
 
 const PREFIX: &[u8] = b"m/T";
 

@@ -14,9 +14,9 @@ use rutile_proto::ids::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::Catalog;
-use super::liveness::LeasedLocks;
-use super::servers::{RENEWAL_WAIT, SchemaLease};
-use crate::schema_use::TouchedTables;
+use crate::service::leased_locks::LeasedLocks;
+use rutile_cluster::membership::{RENEWAL_WAIT, SchemaLease};
+use rutile_cluster::schema_use::TouchedTables;
 use rutile_error::{Error, Result};
 
 /// The schema validator of one transaction.
@@ -53,7 +53,7 @@ impl SchemaGate {
 
     /// Creates the validator of a catalog change that depends on locks from `generation`.
     pub(super) fn for_generation(catalog: &Arc<Catalog>, generation: u64) -> Arc<SchemaGate> {
-        let expirations = AtomicU64::new(catalog.lease().expirations);
+        let expirations = AtomicU64::new(catalog.membership().lease().expirations);
         let generation = Some(generation);
         Arc::new(SchemaGate {
             catalog: Arc::clone(catalog),
@@ -72,8 +72,8 @@ impl SchemaGate {
     /// Returns `SchemaOutOfDate` if the lease is not renewed in time, `SchemaChanged` if a table changed
     /// while it was expired, or `LockLost`.
     pub async fn wait(&self) -> Result<()> {
-        match self.catalog.has_lease() {
-            true if self.is_unbroken(&self.catalog.lease()) => Ok(()),
+        match self.catalog.membership().has_lease() {
+            true if self.is_unbroken(&self.catalog.membership().lease()) => Ok(()),
             _ => self.validate(Timestamp::ZERO).await,
         }
     }
@@ -88,7 +88,7 @@ impl SchemaGate {
     }
 
     async fn validate(&self, ts: Timestamp) -> Result<()> {
-        let lease = self.catalog.await_lease(ts, RENEWAL_WAIT).await?;
+        let lease = self.catalog.membership().await_lease(ts, RENEWAL_WAIT).await?;
         if self.has_lost_locks(&lease) {
             return Err(Error::LockLost);
         }
@@ -109,7 +109,7 @@ impl SchemaGate {
 #[async_trait]
 impl CommitGate for SchemaGate {
     fn max_commit_ts(&self) -> Timestamp {
-        let lease = self.catalog.lease();
+        let lease = self.catalog.membership().lease();
         if self.is_unbroken(&lease) { lease.until } else { Timestamp::ZERO }
     }
 

@@ -8,8 +8,9 @@ use rutile_error::{Error, Result};
 use rutile_proto::release::Release;
 use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema};
 
-use super::{Catalog, liveness};
+use super::Catalog;
 use crate::meta::replica::ReplicaAccess;
+use crate::service::leased_locks as liveness;
 
 /// The variable that limits the definitions of all databases together.
 pub const TOTAL_VARIABLE: &str = "rutile_definitions_max_bytes";
@@ -152,7 +153,7 @@ impl Catalog {
         let total_bytes_max = limits.total_bytes.max(self.default_total_bytes());
         let database_bytes_max = limits.database_bytes.max(total_bytes_max / 2);
         let mut servers = self.peers().retained_sizes();
-        servers.push(self.membership.retained.sizes());
+        servers.push(self.retained.sizes());
         for change in changes {
             let (CatalogChange::PutTable(id, _) | CatalogChange::PutProgram(id, _)) = change else {
                 continue;

@@ -1,6 +1,6 @@
 //! The thread that keeps a server in touch with the others. It has its own connections, so that statements cannot delay it.
 //!
-//! One loop writes the server's [registry](super::servers) entry, and another reads the registry and the catalog, so that a
+//! One loop writes the server's [registry](rutile_cluster::membership) entry, and another reads the registry and the catalog, so that a
 //! slow read does not cost the lease. Whoever writes an entry notifies the readers that it concerns. They also poll, in case a
 //! notification is lost.
 
@@ -10,15 +10,16 @@ use std::time::{Duration, Instant};
 
 use futures::future::try_join3;
 use rutile_client::Client;
+use rutile_cluster::liveness::spawn_thread;
+use rutile_cluster::metadata_lock::{Audience, ClusterView};
+use rutile_cluster::peers::PeerRequest;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 
-use super::{Catalog, spawn_thread, upgrade};
+use super::{Catalog, upgrade};
 use crate::meta::{self, prepared};
-use crate::metadata_lock::{Audience, ClusterView};
-use crate::peers::PeerRequest;
 
 /// Polling interval of both loops.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -97,7 +98,8 @@ impl Catalog {
         let has_committed = self.has_committed.swap(false, Ordering::Relaxed);
         let locks = self.metadata_locks.published();
         let in_use = self.schema_users.in_use(&self.snapshot());
-        let Some(renewal) = self.membership.announce(client, in_use, locks).await? else {
+        let retained = || self.retained.sizes();
+        let Some(renewal) = self.membership.announce(client, in_use, locks, retained).await? else {
             if has_committed {
                 self.notify(&Audience::All);
             }

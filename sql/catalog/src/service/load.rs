@@ -9,13 +9,13 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{Client, Snapshot};
+use rutile_cluster::schema_use::private_version;
 use rutile_error::Result;
 use rutile_schema::model::{CatalogChange, InfoSchema, TableAccess, TableInfo, TableKey};
 use rutile_schema::system_schema;
 
 use super::Catalog;
 use crate::meta::{self, compute, schema_diff};
-use crate::schema_use::private_version;
 
 /// Number of changes that are applied without leaving the current thread, which may have a lease to renew.
 const INLINE_CHANGES_MAX: usize = 1024;
@@ -58,7 +58,7 @@ impl Catalog {
             let mut schema = match &diff {
                 Some(diff) => {
                     let changes = diff.read_changes(snapshot, reservation).await?;
-                    self.membership.retained.record(cached, &changes);
+                    self.retained.record(cached, &changes);
                     apply(cached, version, changes).await?
                 }
                 None => {

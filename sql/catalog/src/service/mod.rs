@@ -11,13 +11,12 @@ pub mod commit_gate;
 pub mod definition_limits;
 pub(crate) mod job_counters;
 mod lease_thread;
-pub mod liveness;
+pub mod leased_locks;
 mod load;
+mod older_users;
 pub mod release;
 mod retained;
-pub(crate) mod servers;
 pub mod system_zone;
-pub mod tasks;
 pub mod upgrade;
 pub(crate) mod write;
 
@@ -28,37 +27,36 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, try_join};
 use parking_lot::{Mutex, RwLock};
+use rutile_auth::AccountSet;
 use rutile_base::supervisor;
 use rutile_client::{Client, TxnOptions};
-use rutile_expr::ExecutionStage;
-use rutile_proto::ids::Timestamp;
-use tokio_util::sync::CancellationToken;
-
-use self::active_changes::{ActiveChanges, ChangeGuard};
-use self::definition_limits::DefinitionLimits;
-use self::job_counters::JobCounters;
-pub use self::servers::SchemaLease;
-use self::servers::{LEASE_MS, Membership, RENEWAL_WAIT};
-use self::tasks::{ClusterTask, TaskAssignment};
-use self::write::{check_identities, continue_row_ids, stamp, take_from_bin, write};
-use super::foreign_data;
-use super::meta::{self, Meta};
-use crate::auto_increment::Counters;
-use crate::meta::schema_diff::SchemaDiff;
-use crate::metadata_lock::LockManager;
-use crate::peers::Peers;
-use crate::schema_use::{OlderUsers, SchemaPin, SchemaUsers, TransactionSchema};
-use crate::vector_index::VectorIndexes;
-use rutile_auth::AccountSet;
+use rutile_cluster::auto_increment::Counters;
+use rutile_cluster::membership::{LEASE_MS, Membership, RENEWAL_WAIT};
+use rutile_cluster::metadata_lock::LockManager;
+use rutile_cluster::peers::Peers;
+use rutile_cluster::schema_use::{OlderUsers, SchemaPin, SchemaUsers, TransactionSchema};
+use rutile_cluster::{liveness, registry};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
+use rutile_expr::ExecutionStage;
 use rutile_parser::NameCase;
+use rutile_proto::ids::Timestamp;
 use rutile_schema::model::binding::Bindings;
 use rutile_schema::model::job::{DdlJob, JobId};
 use rutile_schema::model::variables::StoredVariables;
 use rutile_schema::model::{
     CatalogChange, InfoSchema, TableAccess, TableChange, TableId, TableInfo, TableKey,
 };
+use tokio_util::sync::CancellationToken;
+
+use self::active_changes::{ActiveChanges, ChangeGuard};
+use self::definition_limits::DefinitionLimits;
+use self::job_counters::JobCounters;
+use self::retained::RetainedDefinitions;
+use self::write::{check_identities, continue_row_ids, stamp, take_from_bin, write};
+use super::foreign_data;
+use super::meta::{self, Meta};
+use crate::meta::schema_diff::SchemaDiff;
 
 /// Time limit for retrying a schema change after write conflicts.
 const CONFLICT_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -69,8 +67,6 @@ const ATTEMPTS_MIN: u32 = 20;
 const CONFLICT_BACKOFF_MS_MAX: u64 = 8;
 /// Interval between checks for schema changes abandoned by dead servers.
 const RECOVER_MS: u64 = 1_000;
-/// Interval between checks for vector indexes that need maintenance.
-const VECTOR_MAINTENANCE_MS: u64 = 100;
 /// Maximum time that a client waits for the catalog to become current. A read retries as long, which outlasts a
 /// failover.
 const CURRENT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -117,11 +113,11 @@ pub struct Catalog {
     schema_users: Arc<SchemaUsers>,
     metadata_locks: Arc<LockManager>,
     membership: Membership,
+    retained: RetainedDefinitions,
     next_job: AtomicU64,
     active_changes: ActiveChanges,
     pub(crate) counters: Arc<Counters>,
     pub job_counters: JobCounters,
-    pub vector_indexes: VectorIndexes,
     /// The latest schema version in which this server has found the columns of all views up to date.
     pub views_checked: AtomicI64,
     /// When the version of `current` was installed.
@@ -167,6 +163,7 @@ impl Catalog {
                 counters: Counters::new(client.clone(), Arc::clone(&peers)),
                 metadata_locks: LockManager::new(client.clone(), peers.id(), may_be_alone),
                 membership: Membership::new(client.clone(), peers, predecessor),
+                retained: RetainedDefinitions::default(),
                 client,
                 name_case,
                 current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::empty(name_case)))),
@@ -181,7 +178,6 @@ impl Catalog {
                 next_job: AtomicU64::new(1),
                 active_changes: ActiveChanges::default(),
                 job_counters: JobCounters::default(),
-                vector_indexes: VectorIndexes::default(),
                 change_lock: tokio::sync::Mutex::new(()),
                 past_load_lock: tokio::sync::Mutex::new(()),
                 stop,
@@ -196,7 +192,6 @@ impl Catalog {
                 bootstrap::create(&catalog).await?;
             }
             supervisor::spawn("schema-recovery", Arc::clone(&catalog).recover());
-            supervisor::spawn("vector-maintenance", Arc::clone(&catalog).maintain_vector_indexes());
             let this = Arc::clone(&catalog);
             supervisor::spawn(
                 "auto-increment-lease",
@@ -209,7 +204,7 @@ impl Catalog {
     /// Stops the background tasks and deregisters the server.
     pub async fn stop(&self) {
         if self.job_count() > 0 {
-            let recorded = meta::record_orderly_stop(&self.client, self.server_id());
+            let recorded = registry::record_orderly_stop(&self.client, self.membership.server_id());
             let _ = tokio::time::timeout(RECORD_STOP_TIMEOUT, recorded).await;
         }
         let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, self.counters.resign()).await;
@@ -226,7 +221,13 @@ impl Catalog {
 
     /// Returns the RPC service between SQL servers.
     pub fn peers(&self) -> &Peers {
-        &self.membership.peers
+        self.membership.peers()
+    }
+
+    /// Returns this server's membership in the cluster: its ID, its schema lease and its tasks.
+    #[inline]
+    pub fn membership(&self) -> &Membership {
+        &self.membership
     }
 
     /// Returns the cluster's `lower_case_table_names`.
@@ -451,7 +452,7 @@ impl Catalog {
             let mut attempts = 0;
             while started_at.elapsed() < CONFLICT_RETRY_TIMEOUT || attempts < ATTEMPTS_MIN {
                 attempts += 1;
-                let gate = Box::pin(liveness::session_gate()).await?;
+                let gate = Box::pin(leased_locks::session_gate()).await?;
                 // Allowed on a full disk: the write is small, and a DROP frees space.
                 let options = TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() };
                 let txn = self.client.begin(options).await?;
@@ -485,7 +486,7 @@ impl Catalog {
                     txn.rollback().await?;
                     return Ok(schema);
                 }
-                if let Some(access) = liveness::session_replica_access()
+                if let Some(access) = leased_locks::session_replica_access()
                     && let Err(error) = Box::pin(access.admit_change(&txn, &schema, &changes)).await
                 {
                     txn.rollback().await?;
@@ -517,7 +518,7 @@ impl Catalog {
                 let is_under_locks = gate.is_some();
                 match txn.commit_with_gate(gate).await {
                     Ok(_) => {
-                        self.membership.retained.record(&schema, &changes);
+                        self.retained.record(&schema, &changes);
                         self.install(changed);
                         self.has_committed.store(true, Ordering::Relaxed);
                         // A statement announces a finished change in the entry that releases its locks.
@@ -553,7 +554,7 @@ impl Catalog {
     /// Reloads the schema as of a timestamp beyond the current lease, when no commit that was sent before can still take
     /// effect. The locks of a change whose outcome is unknown must be kept until then.
     async fn reload_after_lease(&self) {
-        let until = self.lease().until;
+        let until = self.membership.lease().until;
         while !(self.client.timestamp().await.is_ok_and(|now| now > until)
             && self.reload(&self.client).await.is_ok())
         {
@@ -564,64 +565,6 @@ impl Catalog {
     /// Starts tracking the definitions that a transaction or autocommit statement uses.
     pub fn begin_transaction(&self, connection: u64) -> TransactionSchema {
         self.schema_users.begin(self.snapshot(), connection)
-    }
-
-    /// Returns this server's schema lease.
-    pub fn lease(&self) -> SchemaLease {
-        self.membership.lease()
-    }
-
-    /// Returns whether the schema lease is valid according to the local clock.
-    pub fn has_lease(&self) -> bool {
-        self.membership.has_lease()
-    }
-
-    /// Returns whether schema changes are certain to have waited for a read that has just ended. `lease` is the lease from
-    /// before the reader obtained its definitions.
-    pub fn lease_covers_read(&self, lease: &SchemaLease) -> bool {
-        self.has_lease() && self.lease().expirations == lease.expirations
-    }
-
-    /// Waits until the schema lease covers a commit at `ts`.
-    ///
-    /// # Errors
-    ///
-    /// Returns `SchemaOutOfDate` if the lease is not renewed within the timeout.
-    pub async fn await_lease(&self, ts: Timestamp, timeout: Duration) -> Result<SchemaLease> {
-        self.membership.await_lease(ts, timeout).await
-    }
-
-    /// Returns the current assignment of the cluster's background tasks to servers.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server registry cannot be read.
-    pub async fn task_assignment(&self) -> Result<TaskAssignment> {
-        self.membership.assignment().await
-    }
-
-    /// Returns whether a task is assigned to this server. Two servers may both believe so while the registry changes.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server registry cannot be read.
-    pub async fn is_assigned(&self, task: ClusterTask) -> Result<bool> {
-        Ok(self.membership.assignment().await?.is_local(task))
-    }
-
-    /// Like [`Catalog::is_assigned`], for work that is expensive to take over: an unresponsive server is replaced only when
-    /// its lease has expired.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server registry cannot be read.
-    pub async fn is_assigned_undisputed(&self, task: ClusterTask) -> Result<bool> {
-        Ok(self.membership.undisputed_assignment().await?.is_local(task))
-    }
-
-    /// Returns this server's ID as used in catalog records.
-    pub fn server_id(&self) -> u64 {
-        self.membership.id()
     }
 
     /// Returns whether the cached catalog may serve clients: the lease is valid, and the last successful check for
@@ -642,41 +585,9 @@ impl Catalog {
             .ok_or(Error::SchemaOutOfDate)
     }
 
-    /// Returns the IDs of the servers with a valid lease.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server registry cannot be read or updated.
-    pub async fn live_servers(&self) -> Result<Vec<u64>> {
-        Ok(self.membership.live().await?.into_iter().map(|(id, _)| id).collect())
-    }
-
-    /// Returns the IDs of the servers whose named locks are valid.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server registry cannot be read or updated.
-    pub async fn registered_servers(&self) -> Result<Vec<u64>> {
-        self.membership.registered().await
-    }
-
-    /// Waits until this server's [generation](liveness) differs from `generation`, and returns the new one.
-    pub async fn next_generation(&self, generation: u64) -> u64 {
-        self.membership.next_generation(generation).await
-    }
-
-    /// Returns the IDs of the servers that have renewed their lease recently.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server registry cannot be read or updated.
-    pub async fn responsive_servers(&self) -> Result<Vec<u64>> {
-        self.membership.responsive().await
-    }
-
     /// Registers a job as running on this server. Returns `None` if it already is.
     pub fn register_job(&self, job: JobId) -> Option<ChangeGuard> {
-        let server = self.server_id();
+        let server = self.membership.server_id();
         let job = job.0 as u64;
         self.active_changes.register(TableChange {
             server,
@@ -690,12 +601,17 @@ impl Catalog {
 
     /// Returns whether a change belongs to this server but no task is running it.
     pub fn is_abandoned(&self, change: &TableChange) -> bool {
-        change.server == self.server_id() && !self.active_changes.contains(change)
+        change.server == self.membership.server_id() && !self.active_changes.contains(change)
     }
 
     /// Returns the number of jobs running on this server.
     pub fn job_count(&self) -> usize {
         self.active_changes.job_count()
+    }
+
+    /// Returns a token that is cancelled when the server stops.
+    pub fn stop_token(&self) -> CancellationToken {
+        self.stop.child_token()
     }
 
     /// Waits until the server stops.
@@ -706,27 +622,11 @@ impl Catalog {
     /// Starts a table change that has no job record. Whatever remains of it when the guard is dropped is
     /// rolled back.
     pub fn new_change(&self, access: TableAccess) -> ChangeGuard {
-        let server = self.server_id();
+        let server = self.membership.server_id();
         let job = self.next_job.fetch_add(1, Ordering::Relaxed);
         let change =
             TableChange { server, job, access, recorded: false, creates: false, reserved_bytes: None };
         self.active_changes.register(change).expect("change IDs are unique")
-    }
-
-    /// Waits until no server has one of `users`.
-    ///
-    /// # Errors
-    ///
-    /// Returns `LockWaitTimeout` after `timeout`, or fails if the server registry cannot be read.
-    pub async fn wait_for(
-        &self,
-        users: OlderUsers<'_>,
-        timeout: Duration,
-        stage: &ExecutionStage,
-    ) -> Result<()> {
-        // The last change may not have been announced to the other servers yet.
-        self.metadata_locks.outdated().notify_one();
-        self.membership.wait_for(&self.schema_users, users, timeout, stage).await
     }
 
     fn is_changing(&self) -> bool {
@@ -745,14 +645,6 @@ impl Catalog {
             {
                 tracing::warn!(%error, "failed to roll back an abandoned schema change");
             }
-        }
-    }
-
-    /// Periodically starts the maintenance of the vector indexes that this server has used.
-    async fn maintain_vector_indexes(self: Arc<Self>) {
-        let interval = Duration::from_millis(VECTOR_MAINTENANCE_MS);
-        while self.stop.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
-            self.vector_indexes.start_maintenance(&self.snapshot(), &self.client, &self.stop);
         }
     }
 
@@ -776,17 +668,6 @@ impl Catalog {
         .await?;
         Ok(())
     }
-}
-
-/// Runs `work` on a thread of its own, where statements cannot delay it.
-fn spawn_thread(name: &'static str, work: impl Future<Output = ()> + Send + 'static) -> Result<()> {
-    let failed = |error: std::io::Error| Error::internal(format!("cannot start a thread: {error}"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(move || runtime.block_on(supervisor::task(name, work)))
-        .map_err(failed)?;
-    Ok(())
 }
 
 /// Returns the catalog changes that result from applying `change` to the accounts.

@@ -7,10 +7,11 @@
 use std::time::{Duration, Instant};
 
 use rutile_client::Client;
+use rutile_cluster::membership::LEASE_MS;
+use rutile_cluster::registry;
 use rutile_error::{Error, Result};
 use rutile_proto::release::{IncompatibleRelease, Release};
 
-use super::servers::LEASE_MS;
 use crate::meta;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -56,7 +57,7 @@ pub async fn exclude_servers(client: &Client) -> Result<()> {
 /// Returns the ID and the lease expiration of each server of an incompatible release whose lease is valid.
 async fn incompatible_leases(client: &Client) -> Result<Vec<(u64, u64)>> {
     let ts = client.timestamp().await?;
-    let servers = meta::servers(&client.snapshot(ts)).await?.into_iter().filter(|(_, entry)| {
+    let servers = registry::servers(&client.snapshot(ts)).await?.into_iter().filter(|(_, entry)| {
         let release = entry.release.as_deref().and_then(Release::parse);
         entry.until_ms >= ts.physical_ms() && !release.is_some_and(Release::is_compatible)
     });

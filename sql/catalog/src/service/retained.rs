@@ -8,10 +8,9 @@ use std::sync::{Arc, Weak};
 
 use ahash::AHashMap;
 use parking_lot::Mutex;
+use rutile_cluster::registry::RetainedSizes;
 use rutile_parser::ast::ProgramKind;
 use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId};
-
-use crate::meta::RetainedSizes;
 
 /// Size from which a database is listed in [`RetainedSizes`], which keeps the registry entry small.
 const LISTED_BYTES_MIN: usize = 4 << 20;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use rutile_client::{Client, Snapshot, Transaction};
+use rutile_cluster::registry;
 use rutile_error::{Error, Result};
 use rutile_expr::SystemZone;
 use rutile_proto::release::Release;
@@ -38,7 +39,7 @@ impl ServerZones {
     async fn read(snapshot: &Snapshot) -> Result<ServerZones> {
         let mut zones = Vec::new();
         if meta::variables(snapshot).await?.system_time_zone.is_none() {
-            for (_, entry) in meta::servers(snapshot).await? {
+            for (_, entry) in registry::servers(snapshot).await? {
                 if let Some((endpoint, name)) = entry.endpoint.zip(entry.time_zone) {
                     zones.push((endpoint.address.to_string(), SystemZone::parse(&name)?));
                 }

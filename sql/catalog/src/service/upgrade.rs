@@ -4,20 +4,20 @@
 //! TiKV. PD's is raised first, so the stores can read whatever the SQL servers write. An interrupted attempt leaves a
 //! valid state, and can be repeated.
 //!
-//! The catalog's record is raised in a transaction that finds no older server in the [registry](super::servers). A server
+//! The catalog's record is raised in a transaction that finds no older server in the [registry](rutile_cluster::membership). A server
 //! whose entry may have been missing there rewrites the record before its lease takes effect. So it either makes that
 //! transaction start again, or finds the record raised and is refused.
 
 use std::time::{Duration, Instant};
 
 use rutile_client::{Client, Snapshot, TxnMode, TxnOptions};
+use rutile_cluster::{records, registry};
 use rutile_error::{Error, Result};
 use rutile_net::http;
 use rutile_net::release::UpgradeState;
 use rutile_proto::release::Release;
 
 use super::system_zone;
-use crate::meta;
 
 const KEY: &[u8] = b"m/V";
 const FIRST_RELEASE_KEY: &[u8] = b"m/F";
@@ -36,7 +36,7 @@ pub async fn enabled(client: &Client) -> Result<Release> {
 }
 
 async fn enabled_in(snapshot: &Snapshot) -> Result<Release> {
-    snapshot.get(KEY).await?.map_or(Ok(Release::OLDEST_COMPATIBLE), |record| meta::decode(KEY, &record))
+    snapshot.get(KEY).await?.map_or(Ok(Release::OLDEST_COMPATIBLE), |record| records::decode(KEY, &record))
 }
 
 /// Reads the enabled release, and lets this process use its formats.
@@ -70,7 +70,7 @@ pub async fn first_release(client: &Client) -> Result<Release> {
     client.refresh_release().await?;
     let snapshot = client.snapshot(client.timestamp().await?);
     if let Some(record) = snapshot.get(FIRST_RELEASE_KEY).await? {
-        return meta::decode(FIRST_RELEASE_KEY, &record);
+        return records::decode(FIRST_RELEASE_KEY, &record);
     }
     let is_new = snapshot.get(KEY).await?.is_none();
     Ok(if is_new { initial_release(client) } else { Release::OLDEST_COMPATIBLE })
@@ -81,10 +81,11 @@ pub(super) async fn admit(client: &Client) -> Result<()> {
     let initial = initial_release(client);
     let is_new = client.snapshot(client.timestamp().await?).get(KEY).await?.is_none();
     if is_new && initial > Release::OLDEST_COMPATIBLE {
-        meta::update(client, FIRST_RELEASE_KEY, |record: Option<Release>| record.or(Some(initial))).await?;
+        records::update(client, FIRST_RELEASE_KEY, |record: Option<Release>| record.or(Some(initial)))
+            .await?;
     }
     let mut enabled = initial;
-    meta::update(client, KEY, |record: Option<Release>| {
+    records::update(client, KEY, |record: Option<Release>| {
         enabled = record.unwrap_or(initial);
         Some(enabled)
     })
@@ -95,7 +96,7 @@ pub(super) async fn admit(client: &Client) -> Result<()> {
 /// Returns the state of the SQL servers alone. Those of releases before 0.5 have no endpoint, and cannot return.
 async fn state_of_servers(snapshot: &Snapshot) -> Result<UpgradeState> {
     let mut processes = Vec::new();
-    for (_, entry) in meta::servers(snapshot).await? {
+    for (_, entry) in registry::servers(snapshot).await? {
         let release = entry.release.as_deref().and_then(Release::parse);
         if let Some((release, endpoint)) = release.zip(entry.endpoint) {
             processes.push((format!("SQL server at {}", endpoint.address), release));
@@ -196,7 +197,7 @@ async fn enable_for_servers(client: &Client, target: Release) -> Result<()> {
         let state = state_of_servers(&snapshot).await?;
         check_upgraded(&state, target)?;
         system_zone::record_agreement(&txn, &snapshot).await?;
-        txn.put(KEY.to_vec(), meta::encode(&target.max(state.enabled))?)?;
+        txn.put(KEY.to_vec(), records::encode(&target.max(state.enabled))?)?;
         match txn.commit().await {
             Err(error) if error.is_retryable_transaction() && conflicts < CONFLICTS_MAX => conflicts += 1,
             result => return Ok(result.map(drop)?),

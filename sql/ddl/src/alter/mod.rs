@@ -242,7 +242,7 @@ async fn run(
     // A new or rebuilt vector index is correct already, but would be slow until its entries are clustered.
     let altered = catalog.snapshot().table(&database, &name.name).cloned();
     if let Some(altered) = altered.filter(|_| touches_rows) {
-        catalog.vector_indexes.cluster(&altered, &ctx.client, &ctx.cancel).await;
+        ctx.vector_indexes.cluster(&altered, &ctx.client, &ctx.cancel).await;
     }
     let copied = ctx.effects.affected_rows();
     ctx.effects.set_info(format!("Records: {copied}  Duplicates: 0  Warnings: 0"));

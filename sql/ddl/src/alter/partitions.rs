@@ -14,8 +14,6 @@ use rutile_catalog::display::describe;
 use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
 use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::service::{Catalog, IdAllocator};
-use rutile_catalog::statistics::store::TableCounts;
-use rutile_catalog::statistics::worker::carry_over;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionMethod, PartitionNames};
@@ -27,6 +25,8 @@ use rutile_schema::model::partition::{PartitionDeclaration, PartitionInfo, Parti
 use rutile_schema::model::{CatalogChange, ColumnInfo, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_schema::table::index::restored_parts;
 use rutile_schema::table::row;
+use rutile_statistics::store::TableCounts;
+use rutile_statistics::worker::carry_over;
 
 use super::{AlteredTable, auto_increment, base_table};
 use crate::definition::partition;

@@ -12,11 +12,11 @@ use rutile_expr::EvalContext;
 use rutile_proto::key::KeyRange;
 
 use super::PendingUniqueCheck;
-use rutile_catalog::statistics::sample;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_schema::model::{IndexInfo, TableInfo};
 use rutile_schema::table::{Handle, index, index_kind, row};
+use rutile_statistics::sample;
 
 /// Number of keys checked concurrently.
 const CHECK_CONCURRENCY: usize = 16;

@@ -35,7 +35,6 @@ use rutile_proto::key::KeyRange;
 use self::scan::EntryEncoder;
 use self::splitter::{RangeSize, RangeSplitter};
 use crate::job::progress::ProgressTracker;
-use rutile_catalog::statistics::sample;
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::ingest::IngestOutcome;
 use rutile_executor::bulk::sort::{Chunk, MergeIterator, SortedSource};
@@ -45,6 +44,7 @@ use rutile_schema::model::job::{BackfillResult, JobId};
 use rutile_schema::model::{IndexId, IndexInfo, TableInfo};
 use rutile_schema::table::index_kind::{self, INDEX_PREFIX_LEN};
 use rutile_schema::table::{index, row};
+use rutile_statistics::sample;
 
 /// Tables with fewer rows are backfilled with transactions.
 const ROWS_MIN: usize = 2048;

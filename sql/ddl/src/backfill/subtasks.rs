@@ -66,8 +66,8 @@ impl IngestBackfill<'_> {
         if regions.len() < 2 * REGIONS_MIN || self.progress.limit().is_some() {
             return Ok((local, subtasks));
         }
-        let mut other_servers = catalog.responsive_servers().await?;
-        other_servers.retain(|server| *server != catalog.server_id());
+        let mut other_servers = catalog.membership().responsive_servers().await?;
+        other_servers.retain(|server| *server != catalog.membership().server_id());
         let parts = (other_servers.len() + 1).min(regions.len() / REGIONS_MIN);
         for (part, server) in (1..parts).rev().zip(other_servers) {
             let end =
@@ -101,7 +101,7 @@ impl IngestBackfill<'_> {
                     self.progress.add_rows_throttled(filled.rows).await;
                     return Ok(filled);
                 }
-                Some(_) if catalog.responsive_servers().await?.contains(&server) => {
+                Some(_) if catalog.membership().responsive_servers().await?.contains(&server) => {
                     tokio::time::sleep(POLL_INTERVAL).await
                 }
                 _ => return self.fill_range(subtask_range(subtask)).await,
@@ -155,7 +155,10 @@ impl SubtaskExecutor {
         self.0.retain(|job, running| jobs.contains(job) && !running.task.is_finished());
         for job in jobs {
             let mut subtasks = meta::subtasks(&host.catalog.client().snapshot(Timestamp::MAX), job).await?;
-            match subtasks.remove(&host.catalog.server_id()).filter(|subtask| subtask.result.is_none()) {
+            match subtasks
+                .remove(&host.catalog.membership().server_id())
+                .filter(|subtask| subtask.result.is_none())
+            {
                 Some(subtask) if self.0.get(&job).is_some_and(|running| running.subtask == subtask) => {}
                 Some(subtask) => {
                     let progress = Arc::<ProgressTracker>::default();
@@ -182,7 +185,7 @@ async fn run_subtask(job: JobId, subtask: Subtask, progress: Arc<ProgressTracker
             "backfill subtask failed; returning it to the job owner"
         ),
     }
-    let server_id = host.catalog.server_id();
+    let server_id = host.catalog.membership().server_id();
     let filled = filled.ok();
     let report = |subtasks: &mut Subtasks| {
         if subtasks.get(&server_id) == Some(&subtask) {

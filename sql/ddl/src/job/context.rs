@@ -9,23 +9,25 @@ use rutile_client::TxnMode;
 use rutile_expr::context::Warning;
 use rutile_expr::types::{Collation, Datum, FieldType, Locale, SystemZone, TimeZone};
 use rutile_expr::{EvalContext, SqlMode};
+use rutile_vector::VectorIndexes;
 
 use super::progress::ProgressTracker;
 use rutile_auth::{AccountName, SecurityContext};
 use rutile_catalog::Catalog;
 use rutile_catalog::short_uuid::TimestampUuids;
-use rutile_catalog::statistics::Statistics;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Effects, ExecutionSettings, StatementContext, StatementTxn};
 use rutile_planner::context::{Environment, PlanSettings, VariableScope};
 use rutile_schema::model::job::JobSettings;
+use rutile_statistics::Statistics;
 
 /// The server resources that jobs use.
 #[derive(Clone)]
 pub struct JobHost {
     pub catalog: Arc<Catalog>,
     pub statistics: Arc<Statistics>,
+    pub vector_indexes: Arc<VectorIndexes>,
     /// The submitter's memory tracker. Each job gets a sibling with its own quota.
     pub memory: Arc<MemoryTracker>,
 }
@@ -68,7 +70,7 @@ impl JobHost {
         StatementContext {
             connection_id: 0,
             schema,
-            lease: self.catalog.lease(),
+            lease: self.catalog.membership().lease(),
             database: None,
             text: bytes::Bytes::new(),
             parse_options: rutile_parser::ParseOptions::default(),
@@ -79,6 +81,7 @@ impl JobHost {
             catalog: Some(Arc::clone(&self.catalog)),
             locks: None,
             statistics: Arc::clone(&self.statistics),
+            vector_indexes: Arc::clone(&self.vector_indexes),
             environment: Arc::new(NoSession),
             memory,
             settings: ExecutionSettings {

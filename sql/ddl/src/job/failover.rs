@@ -14,9 +14,10 @@ use super::progress::{ProgressTracker, StopReason};
 use super::run::Runner;
 use super::{queue, step};
 use crate::backfill::subtasks::SubtaskExecutor;
-use rutile_catalog::ClusterTask;
 use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
+use rutile_cluster::registry;
+use rutile_cluster::tasks::ClusterTask;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_schema::model::job::{ControlRequest, DdlJob, JobId, JobProgress, JobStage, JobState};
@@ -51,10 +52,10 @@ pub fn run(host: JobHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
                 adopt_abandoned(&host, &mut idle).await?;
                 let jobs = tables_with_jobs(&host)
                     .into_iter()
-                    .filter(|(_, change)| change.server != host.catalog.server_id());
+                    .filter(|(_, change)| change.server != host.catalog.membership().server_id());
                 executor.poll(jobs.map(|(_, change)| JobId(change.job as i64)).collect(), &host).await?;
                 if tick.is_multiple_of(PRUNE_TICKS)
-                    && host.catalog.is_assigned(ClusterTask::JobFailover).await?
+                    && host.catalog.membership().is_assigned(ClusterTask::JobFailover).await?
                 {
                     let first = if tick.is_multiple_of(FULL_PRUNE_TICKS) { JobId(0) } else { oldest_job };
                     oldest_job = prune_history(&host, first).await?;
@@ -80,7 +81,7 @@ fn tables_with_jobs(host: &JobHost) -> Vec<(TableId, TableChange)> {
 
 /// Takes over abandoned jobs. `idle` records since when each of this server's own jobs has not been running.
 async fn adopt_abandoned(host: &JobHost, idle: &mut HashMap<u64, Instant>) -> Result<()> {
-    let server_id = host.catalog.server_id();
+    let server_id = host.catalog.membership().server_id();
     let mut candidates = tables_with_jobs(host);
     candidates.retain(|(_, change)| change.server != server_id || host.catalog.is_abandoned(change));
     let own_jobs = candidates.iter().map(|(_, change)| change).filter(|change| change.server == server_id);
@@ -89,7 +90,7 @@ async fn adopt_abandoned(host: &JobHost, idle: &mut HashMap<u64, Instant>) -> Re
     if candidates.is_empty() {
         return Ok(());
     }
-    let assignment = host.catalog.task_assignment().await?;
+    let assignment = host.catalog.membership().task_assignment().await?;
     let is_assigned = assignment.is_local(ClusterTask::JobFailover);
     let responding: Vec<u64> = assignment.servers().collect();
     for (table, change) in candidates {
@@ -122,7 +123,7 @@ async fn adopt(table: TableId, change: TableChange, host: &JobHost) -> Result<()
     let Some(guard) = catalog.register_job(id) else { return Ok(()) };
     let newest = catalog.client().snapshot(Timestamp::MAX);
     let saved = meta::progress(&newest, id).await?;
-    let is_orderly = meta::has_stopped_in_order(&newest, change.server).await?;
+    let is_orderly = registry::has_stopped_in_order(&newest, change.server).await?;
     let mut adopted = None;
     let changed = catalog.change_with_job(Some(id), |schema, _, record| {
         let (database, current) = schema.table_by_id(table).ok_or(Error::SchemaChanged)?;
@@ -181,7 +182,7 @@ async fn adopt(table: TableId, change: TableChange, host: &JobHost) -> Result<()
 async fn prune_history(host: &JobHost, first: JobId) -> Result<JobId> {
     let client = host.catalog.client();
     let snapshot = client.snapshot(Timestamp::MAX);
-    let servers = host.catalog.live_servers().await?;
+    let servers = host.catalog.membership().live_servers().await?;
     let mut kept: Vec<JobId> = Vec::new();
     let mut running: Vec<JobId> = Vec::new();
     for job in meta::jobs_from(&snapshot, first).await? {

@@ -228,7 +228,7 @@ pub fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: 
         database: String::new(),
         table: String::new(),
         table_id: TableId(0),
-        server: catalog.server_id(),
+        server: catalog.membership().server_id(),
         state: JobState::Done,
         schema_state: SchemaState::Public,
         rows_done: 0,
@@ -258,6 +258,7 @@ pub async fn finish(
     let host = JobHost {
         catalog: Arc::clone(catalog),
         statistics: Arc::clone(&ctx.statistics),
+        vector_indexes: Arc::clone(&ctx.vector_indexes),
         memory: Arc::clone(&ctx.memory),
     };
     let id = job.id;

@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::run::cancelled;
 use super::{kind, record};
-use rutile_catalog::metadata_lock::{LockSet, LockWait};
 use rutile_catalog::service::now_ms;
 use rutile_catalog::{Catalog, meta};
+use rutile_cluster::metadata_lock::{LockSet, LockWait};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::AlterAction;

@@ -24,12 +24,11 @@ use crate::rebuild::{Copier, online};
 use crate::{backfill, locks, rebuild};
 use rutile_catalog::meta;
 use rutile_catalog::meta::replica::ReplicaAccess;
-use rutile_catalog::metadata_lock::{LockOwner, LockSet, LockWait, Precedence};
-use rutile_catalog::schema_use::OlderUsers;
 use rutile_catalog::service::IdAllocator;
 use rutile_catalog::service::active_changes::ChangeGuard;
-use rutile_catalog::service::liveness::LeasedLocks;
-use rutile_catalog::statistics::worker::carry_over;
+use rutile_catalog::service::leased_locks::LeasedLocks;
+use rutile_cluster::metadata_lock::{LockOwner, LockSet, LockWait, Precedence};
+use rutile_cluster::schema_use::OlderUsers;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -38,6 +37,7 @@ use rutile_schema::model::job::{
 };
 use rutile_schema::model::lock::{LockMode, LockRequest};
 use rutile_schema::model::{CatalogChange, ForeignKeyInfo, InfoSchema, TableAccess};
+use rutile_statistics::worker::carry_over;
 
 /// Number of server failures without progress after which a job is rolled back, or paused if it no longer can be.
 pub const INTERRUPTIONS_MAX: u32 = 5;

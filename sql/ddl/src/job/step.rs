@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
-use rutile_catalog::metadata_lock::LockOwner;
-use rutile_catalog::schema_use::private_version;
 use rutile_catalog::service::definition_limits;
 use rutile_catalog::service::now_ms;
+use rutile_cluster::metadata_lock::LockOwner;
+use rutile_cluster::schema_use::private_version;
 use rutile_error::{Error, Result};
 use rutile_schema::model::job::{DdlJob, JobStage, JobState, JobWork};
 use rutile_schema::model::{

@@ -13,7 +13,7 @@ use crate::alter;
 use crate::definition::create_table;
 use crate::definition::foreign_key::ForeignKeyContext;
 use crate::test_context;
-use rutile_catalog::schema_use::{OlderUsers, SchemaUsers};
+use rutile_cluster::schema_use::{OlderUsers, SchemaUsers};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_one;

@@ -8,13 +8,13 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use rutile_expr::types::{Collation, Datum, FieldType};
 
 use super::{Caller, QueryResult};
-use rutile_catalog::statistics::build::HistogramRequests;
-use rutile_catalog::statistics::worker;
 use rutile_error::Result;
 use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::string;
 use rutile_parser::ast::{Analyze, HistogramClause, ObjectName};
 use rutile_schema::model::{ColumnId, TableInfo, TableKind};
+use rutile_statistics::build::HistogramRequests;
+use rutile_statistics::worker;
 
 /// Number of tables that one statement analyzes at a time, so that scanning overlaps with sorting.
 const CONCURRENT_TABLES: usize = 3;

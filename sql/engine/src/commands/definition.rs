@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges};
-use rutile_catalog::service::liveness;
+use rutile_catalog::service::leased_locks as liveness;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{self, Statement};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rutile_auth::{AccountName, SecurityContext};
 use rutile_base::MemoryTracker;
-use rutile_catalog::peers::PeerRequest;
+use rutile_cluster::peers::PeerRequest;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::operator::explain;

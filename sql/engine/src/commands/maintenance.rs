@@ -16,7 +16,6 @@ use super::analyze::{TableMessages, output};
 use super::{Caller, QueryResult, analyze};
 use crate::runner::{StatementRequest, planning};
 use crate::show::ShowResult;
-use rutile_catalog::statistics::build::HistogramRequests;
 use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
@@ -29,6 +28,7 @@ use rutile_schema::model::{IndexInfo, TableInfo, TableKind};
 use rutile_schema::table::index::index_range;
 use rutile_schema::table::index_kind::{self, EntryBuffer};
 use rutile_schema::table::row;
+use rutile_statistics::build::HistogramRequests;
 
 /// Runs a table maintenance statement other than CHECKSUM TABLE.
 pub(crate) async fn maintain(
@@ -221,8 +221,8 @@ pub(crate) async fn check_indexes(
         if !index.is_ordered() {
             let mismatch = if index.kind.is_vector() {
                 let view = ctx.client.snapshot(ctx.client.timestamp().await?).into();
-                let state = ctx.vector_index(table, index)?;
-                rutile_catalog::vector_index::check(table, index, &state, &view, &ctx.eval).await?
+                let state = ctx.vector_indexes.get(table, index);
+                rutile_vector::check(table, index, &state, &view, &ctx.eval).await?
             } else {
                 compare_entries(table, index, ctx).await?
             };

@@ -31,7 +31,7 @@ pub(super) async fn begin(caller: &mut Caller<'_>, begin: &Begin, ctx: &Statemen
         // As in InnoDB, no other isolation level keeps a snapshot.
         if isolation == IsolationLevel::RepeatableRead {
             let catalog = &caller.frame.instance().catalog;
-            open.pin(catalog, catalog.lease(), &catalog.snapshot(), &caller.frame.locks);
+            open.pin(catalog, catalog.membership().lease(), &catalog.snapshot(), &caller.frame.locks);
             open.take_snapshot(&caller.frame.client).await?;
         }
         (open.activity.read, open.activity.uses_storage) = (true, true);

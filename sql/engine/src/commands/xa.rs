@@ -199,7 +199,7 @@ async fn decide(
     let catalog = &caller.frame.instance().catalog;
     let xa = &caller.frame.instance().xa;
     loop {
-        let expirations = catalog.lease().expirations;
+        let expirations = catalog.membership().lease().expirations;
         let _lock = caller.frame.lock_commit(None).await?;
         let mut gate = None;
         if commit && prepared.has_writes() {
@@ -215,7 +215,7 @@ async fn decide(
         match xa.decide(&mut prepared, commit, gate).await {
             Ok(()) => return xa.carry_out(prepared, &ctx.cancel).await,
             // The lease has lapsed, so the commit lock may have been lost and the cluster made read-only.
-            Err(Error::SchemaChanged) if catalog.lease().expirations != expirations => {}
+            Err(Error::SchemaChanged) if catalog.membership().lease().expirations != expirations => {}
             Err(Error::SchemaChanged) => return Err(Error::XaRetry),
             Err(error) => return Err(error),
         }

@@ -9,7 +9,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rutile_catalog::peers::SERVER_NUMBERS;
+use rutile_cluster::peers::SERVER_NUMBERS;
 
 const IDS_PER_SERVER: u64 = (1 << 31) / SERVER_NUMBERS as u64;
 

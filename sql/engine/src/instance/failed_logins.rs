@@ -13,8 +13,8 @@ use std::time::Duration;
 use dashmap::DashMap;
 use rutile_auth::{Account, AccountName, AccountOptions};
 use rutile_catalog::Catalog;
-use rutile_catalog::peers::PeerRequest;
 use rutile_catalog::service::now_ms;
+use rutile_cluster::peers::PeerRequest;
 use rutile_error::{Error, Result};
 use serde::{Deserialize, Serialize};
 

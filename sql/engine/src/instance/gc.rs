@@ -29,7 +29,8 @@ use super::Instance;
 use super::gc_holds::{self, GcRound};
 use crate::variables::value_by_name;
 use rutile_catalog::recycle_bin::{self, Limits};
-use rutile_catalog::{ClusterTask, foreign_data, gc};
+use rutile_catalog::{foreign_data, gc};
+use rutile_cluster::tasks::ClusterTask;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
@@ -141,7 +142,7 @@ impl GcWorker {
 
     /// Runs a round if garbage collection is assigned to this server.
     async fn run_round(&mut self, target: Timestamp, status: &GcStatus, round: &mut GcRound) -> Result<()> {
-        if !self.instance.catalog.is_assigned(ClusterTask::GarbageCollection).await? {
+        if !self.instance.catalog.membership().is_assigned(ClusterTask::GarbageCollection).await? {
             return Ok(());
         }
         let started = Instant::now();
@@ -193,7 +194,7 @@ impl GcWorker {
     }
 
     fn service_id(&self) -> String {
-        gc_holds::service_of(self.instance.catalog.server_id())
+        gc_holds::service_of(self.instance.catalog.membership().server_id())
     }
 
     fn service_ttl_s(&self) -> u32 {

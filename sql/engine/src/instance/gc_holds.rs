@@ -5,9 +5,9 @@
 
 use std::sync::atomic::Ordering;
 
-use rutile_catalog::peers::PeerRequest;
 use rutile_client::clock;
 use rutile_client::pd_client::ServiceHold;
+use rutile_cluster::peers::PeerRequest;
 use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_backup::LastBackup;
-use rutile_catalog::ClusterTask;
 use rutile_catalog::meta::prepared;
-use rutile_catalog::peers::Peers;
 use rutile_client::Client;
+use rutile_cluster::peers::Peers;
+use rutile_cluster::tasks::ClusterTask;
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
 use rutile_health::{Finding, Severity, checks};
@@ -167,7 +167,7 @@ pub fn report_health(instance: Arc<Instance>) -> BoxFuture<'static, ()> {
 }
 
 async fn assigned_findings(instance: &Instance) -> Result<Vec<Finding>> {
-    if !instance.catalog.is_assigned(ClusterTask::GarbageCollection).await? {
+    if !instance.catalog.membership().is_assigned(ClusterTask::GarbageCollection).await? {
         return Ok(Vec::new());
     }
     let report = GcReport::read(&instance.client, instance.catalog.peers()).await?;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::peers::PeerRequest;
+use rutile_cluster::peers::PeerRequest;
 use rutile_executor::context::SessionInfo;
 use rutile_executor::system_tables::cluster::{
     CountInstruments, IoCount, LastDeadlock, ListActivity, ListMetadataLocks, ListPrepared, ListProcesses,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rutile_auth::SecurityContext;
-use rutile_catalog::peers::{PeerError, PeerRequest};
+use rutile_cluster::peers::{PeerError, PeerRequest};
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables::cluster;
 use serde::{Deserialize, Serialize};
@@ -62,7 +62,7 @@ impl Instance {
 
     /// Returns whether a connection id was issued by another registered server.
     pub(crate) fn is_remote(&self, connection: u64) -> bool {
-        self.server_of(connection).is_some_and(|server| server != self.catalog.server_id())
+        self.server_of(connection).is_some_and(|server| server != self.catalog.membership().server_id())
     }
 
     /// Sends a request to the SQL server that holds connection `id`. A request to this server itself works

@@ -36,6 +36,7 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use rutile_base::{MemoryBudget, cpu, memory, spill, system_memory};
 use rutile_client::Client;
+use rutile_vector::VectorIndexes;
 use tokio_util::sync::CancellationToken;
 
 use self::account_share::AccountShare;
@@ -59,8 +60,6 @@ use crate::xa::XaManager;
 use rutile_auth::{AccountName, GlobalPrivilege as Global, SecurityContext};
 use rutile_binlog::service::Binlog;
 use rutile_catalog::Catalog;
-use rutile_catalog::statistics::Statistics;
-use rutile_catalog::statistics::worker::AutoAnalyze;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{MemoryQueue, ProcessInfo};
 use rutile_executor::system_tables::cluster::DeadlockReport;
@@ -70,6 +69,8 @@ use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
 use rutile_planner::plan::Plan;
 use rutile_schema::model::job::JobState;
+use rutile_statistics::Statistics;
+use rutile_statistics::worker::AutoAnalyze;
 
 /// Server version string: the compatible MySQL version followed by the Rutile version.
 pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));
@@ -95,6 +96,8 @@ pub struct Instance {
     pub binlog: Arc<Binlog>,
     /// Table statistics for the optimizer.
     pub statistics: Arc<Statistics>,
+    /// The cached directories and maintenance backlogs of vector indexes.
+    pub vector_indexes: Arc<VectorIndexes>,
     /// Cached plans of text and prepared statements.
     pub plan_cache: Arc<PlanCache>,
     /// Startup configuration.
@@ -189,6 +192,7 @@ impl Instance {
             binlog: Binlog::new(Arc::clone(&catalog)),
             catalog,
             statistics,
+            vector_indexes: Arc::default(),
             plan_cache: Arc::default(),
             audit: AuditLog::new(config.audit_log_file.clone()),
             memory_queue: MemoryQueue::new(&budget),
@@ -377,7 +381,7 @@ impl Instance {
     pub async fn disconnect_former_lock_holders(self: Arc<Self>) {
         let mut generation = 0;
         loop {
-            generation = self.catalog.next_generation(generation).await;
+            generation = self.catalog.membership().next_generation(generation).await;
             for connection in
                 self.connections.iter().filter(|entry| entry.leased_locks.are_lost(&self.catalog))
             {

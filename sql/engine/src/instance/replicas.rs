@@ -1,6 +1,6 @@
 //! The replicas that read the binary log. A replica may connect to any server, but has only one dump at a time.
 
-use rutile_catalog::peers::PeerRequest;
+use rutile_cluster::peers::PeerRequest;
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables::cluster;
 use serde::{Deserialize, Serialize};

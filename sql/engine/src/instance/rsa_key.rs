@@ -10,6 +10,7 @@ use aws_lc_rs::rsa::{KeySize, OAEP_SHA1_MGF1SHA1, OaepPrivateDecryptingKey, Priv
 use pem::{EncodeConfig, LineEnding, Pem};
 use rutile_catalog::meta;
 use rutile_client::Client;
+use rutile_cluster::records;
 use rutile_error::{Error, Result};
 use tokio::sync::OnceCell;
 
@@ -96,7 +97,7 @@ impl RsaKey {
 
     async fn read(&self) -> Result<Option<String>> {
         let stored = self.client.snapshot(self.client.timestamp().await?).get(meta::RSA_KEY).await?;
-        stored.map(|value| meta::decode(meta::RSA_KEY, &value)).transpose()
+        stored.map(|value| records::decode(meta::RSA_KEY, &value)).transpose()
     }
 
     async fn load_or_create(&self) -> Result<Arc<KeyPair>> {
@@ -105,7 +106,7 @@ impl RsaKey {
         }
         let generated = tokio::task::spawn_blocking(generate).await.map_err(failed)??;
         let mut pem = String::new();
-        let stored = meta::update(&self.client, meta::RSA_KEY, |stored| {
+        let stored = records::update(&self.client, meta::RSA_KEY, |stored| {
             pem = stored.unwrap_or_else(|| generated.clone());
             Some(pem.clone())
         });

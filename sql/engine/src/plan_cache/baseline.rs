@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 
-use rutile_catalog::statistics::StatsSnapshot;
+use rutile_statistics::StatsSnapshot;
 
 /// Maximum number of digests that have a baseline.
 const BASELINES_MAX: usize = 2000;

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use crate::variables::SessionSettings;
 use rutile_auth::AccountName;
-use rutile_catalog::statistics::{Statistics, StatsSnapshot};
 use rutile_executor::context::StatementContext;
 use rutile_expr::types::geometry::SpatialSystems;
 use rutile_parser::ParseOptions;
@@ -14,6 +13,7 @@ use rutile_planner::context::Environment;
 use rutile_planner::plan::{Plan, RoutineUse};
 use rutile_schema::model::binding::plain_digest;
 use rutile_schema::model::{InfoSchema, TableInfo};
+use rutile_statistics::{Statistics, StatsSnapshot};
 
 /// The conditions of one execution.
 pub struct Conditions<'a> {

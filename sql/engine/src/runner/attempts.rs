@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rutile_catalog::metadata_lock::LockSet;
-use rutile_catalog::schema_use::SchemaPin;
 use rutile_client::{Transaction, TxnMode};
+use rutile_cluster::metadata_lock::LockSet;
+use rutile_cluster::schema_use::SchemaPin;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{IsolationLevel, StatementContext, StatementTxn};
 use rutile_expr::context::UserVarValues;
@@ -150,7 +150,7 @@ impl Runner<'_> {
         let catalog = &self.frame.instance().catalog;
         let pin = catalog.pin();
         if let Some(open) = &mut self.txn.open {
-            open.pin(catalog, catalog.lease(), &pin.schema, &self.frame.locks);
+            open.pin(catalog, catalog.membership().lease(), &pin.schema, &self.frame.locks);
         }
         // The block keeps the large context out of the future's later states.
         let mut prepared = {

@@ -93,7 +93,12 @@ impl Runner<'_> {
             if let Some(open) = &mut self.txn.open
                 && open.isolation() == IsolationLevel::RepeatableRead
             {
-                open.pin(&instance.catalog, instance.catalog.lease(), &schema, &self.frame.locks);
+                open.pin(
+                    &instance.catalog,
+                    instance.catalog.membership().lease(),
+                    &schema,
+                    &self.frame.locks,
+                );
                 open.take_snapshot(&self.frame.client).await?;
                 (open.activity.read, open.activity.uses_storage) = (true, true);
             }

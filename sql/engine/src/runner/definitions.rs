@@ -11,9 +11,9 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use rutile_catalog::schema_use::{SchemaPin, TouchedTables};
-use rutile_catalog::service::SchemaLease;
 use rutile_catalog::{Catalog, gc};
+use rutile_cluster::membership::SchemaLease;
+use rutile_cluster::schema_use::{SchemaPin, TouchedTables};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::{Plan, PlanProperties};
@@ -101,7 +101,7 @@ impl ReadCheck {
     /// that affects the reads.
     pub async fn check(&self) -> Result<()> {
         let catalog = self.ctx.server_catalog()?;
-        if catalog.lease_covers_read(&self.lease) {
+        if catalog.membership().lease_covers_read(&self.lease) {
             return Ok(());
         }
         let validation = Box::pin(self.ctx.cancel.run_until_cancelled(self.is_valid_without_lease(catalog)));
@@ -128,7 +128,7 @@ impl ReadCheck {
     fn explain(&self, error: Error) -> Error {
         let is_outdated = |catalog: &Catalog| {
             self.snapshot_within_lease().is_none()
-                && !catalog.lease_covers_read(&self.lease)
+                && !catalog.membership().lease_covers_read(&self.lease)
                 && !self.tables.are_current(&catalog.snapshot())
         };
         if self.ctx.server_catalog().is_ok_and(is_outdated) { Error::LockLost } else { error }

@@ -19,8 +19,8 @@ use super::{Identity, StatementRequest, TimeLimit};
 use crate::instance::{Instance, VERSION, now_micros};
 use crate::transaction::TransactionState;
 use crate::variables::{SessionSettings, SessionVariables};
-use rutile_catalog::metadata_lock::LockOwner;
 use rutile_catalog::temporary::TemporaryTables;
+use rutile_cluster::metadata_lock::LockOwner;
 use rutile_executor::context::{
     Effects, ExecutionSettings, PastReads, Programs, StatementContext, StatementTxn,
 };
@@ -286,7 +286,7 @@ impl Frame {
             &self.state.connection.memory_budget(),
             settings.memory_quota_bytes,
         ));
-        let lease = self.instance().catalog.lease();
+        let lease = self.instance().catalog.membership().lease();
         let schema = self.schema(session_txn);
         let eval = EvalContext {
             sql_mode: settings.sql_mode,
@@ -352,6 +352,7 @@ impl Frame {
             cancel: self.cancel.clone(),
             local_files: request.local_files.clone(),
             statistics: Arc::clone(&self.instance().statistics),
+            vector_indexes: Arc::clone(&self.instance().vector_indexes),
             past: PastReads::new(request.past_times.clone()),
             planning_statistics: Mutex::default(),
             definitions: OnceLock::new(),

@@ -167,7 +167,7 @@ impl Environment for Identity {
     fn load_status(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             // The other status variables must be available without the cluster.
-            if self.session.instance.catalog.has_lease() {
+            if self.session.instance.catalog.membership().has_lease() {
                 let _ = tokio::time::timeout(RSA_KEY_TIMEOUT, self.session.instance.rsa_key.get()).await;
             }
         })

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_catalog::metadata_lock::{LockSet, LockWait, Precedence};
-use rutile_catalog::schema_use::TouchedTables;
+use rutile_cluster::metadata_lock::{LockSet, LockWait, Precedence};
+use rutile_cluster::schema_use::TouchedTables;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::EvalContext;

@@ -64,9 +64,9 @@ use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, co
 use rutile_base::checkpoint::THREAD_STACK_BYTES;
 use rutile_base::memory::measure;
 use rutile_catalog::meta::binlog::mark_unlogged;
-use rutile_catalog::metadata_lock::LockSet;
-use rutile_catalog::schema_use::SchemaPin;
 use rutile_catalog::service::commit_gate::SchemaGate;
+use rutile_cluster::metadata_lock::LockSet;
+use rutile_cluster::schema_use::SchemaPin;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{LocalFiles, Output, PastTime, ResultRows, RowBuffer, StatementContext};
 use rutile_executor::writer::reversal::Reversal;

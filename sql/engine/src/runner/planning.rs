@@ -13,7 +13,6 @@ use crate::plan_cache;
 use crate::plan_cache::cached_plan::is_same_plan;
 use rutile_base::checkpoint::UNCHARGED_BYTES_MAX;
 use rutile_base::memory::measure;
-use rutile_catalog::statistics::Analysis;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::Expr;
@@ -26,6 +25,7 @@ use rutile_planner::plan::explain::describe;
 use rutile_planner::plan::explain_format::tidb_json;
 use rutile_planner::plan::{Plan, PlanBody};
 use rutile_schema::model::{TableId, TableInfo};
+use rutile_statistics::Analysis;
 
 /// Name of the trace table. Queries that read it are not traced.
 const OPTIMIZER_TRACE_TABLE: &str = "OPTIMIZER_TRACE";

@@ -41,7 +41,7 @@ pub fn try_read(
     }
     let (view, lease) = match &txn.open {
         None if settings.autocommit && !frame.holds_leased_locks() => {
-            (ReadView::from(frame.client.snapshot(Timestamp::MAX)), instance.catalog.lease())
+            (ReadView::from(frame.client.snapshot(Timestamp::MAX)), instance.catalog.membership().lease())
         }
         None => return None,
         Some(open) if open.isolation() == IsolationLevel::RepeatableRead => {
@@ -77,5 +77,5 @@ pub fn try_read(
     } else {
         read.read(&[params, &values].concat(), &view)?
     };
-    instance.catalog.lease_covers_read(&lease).then_some((found, read, row))
+    instance.catalog.membership().lease_covers_read(&lease).then_some((found, read, row))
 }

@@ -16,7 +16,7 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// Waits until no commit that this server has sent so far can take effect above a new timestamp.
 pub(super) async fn outlast_commit(instance: &Instance) {
-    let bound = instance.catalog.lease().until;
+    let bound = instance.catalog.membership().lease().until;
     let client = &instance.client;
     let _ = tokio::time::timeout(WAIT_MAX, outlast(bound, move || client.timestamp())).await;
 }

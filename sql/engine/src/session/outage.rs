@@ -68,7 +68,7 @@ impl Exemption {
 
     /// Waits for a current catalog, at most once per outage. Returns whether the catalog is current.
     async fn wait_briefly(&mut self, catalog: &Catalog) -> bool {
-        let outage = Some(catalog.lease().current_until_ms());
+        let outage = Some(catalog.membership().lease().current_until_ms());
         if self.waited_in_ms != outage {
             self.waited_in_ms = outage;
             let _ = tokio::time::timeout(ADMINISTRATOR_WAIT, catalog.await_current()).await;

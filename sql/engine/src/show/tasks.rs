@@ -9,7 +9,7 @@ use rutile_proto::ids::Timestamp;
 use super::result::ShowResult;
 use rutile_backup::task::BackupTask;
 use rutile_backup::{BackupSummary, format_utc, format_utc_ms};
-use rutile_catalog::meta::task::BackgroundTask;
+use rutile_cluster::background_task::BackgroundTask;
 use rutile_error::Result;
 use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::{opt_string, string, uint};

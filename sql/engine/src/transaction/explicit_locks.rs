@@ -1,8 +1,8 @@
 //! The metadata locks that a session holds beyond its transaction: those of LOCK TABLES, FLUSH TABLES WITH READ LOCK and
 //! LOCK INSTANCE FOR BACKUP.
 
-use rutile_catalog::metadata_lock::{LockOwner, LockSet};
-use rutile_catalog::service::liveness::LeasedLock;
+use rutile_catalog::service::leased_locks::LeasedLock;
+use rutile_cluster::metadata_lock::{LockOwner, LockSet};
 use rutile_error::{Error, Result};
 use rutile_parser::NameCase;
 use rutile_schema::model::lock::{LockKey, LockMode, LockRequest};

@@ -29,14 +29,15 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 pub use self::recovery::Backlog;
+use rutile_catalog::Catalog;
 use rutile_catalog::meta::prepared::{self, BranchState, PreparedBranch};
-use rutile_catalog::peers::PeerRequest;
 use rutile_catalog::service::commit_gate::SchemaGate;
-use rutile_catalog::statistics::Statistics;
-use rutile_catalog::{Catalog, meta};
+use rutile_cluster::peers::PeerRequest;
+use rutile_cluster::records;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Xid;
 use rutile_schema::model::{TableDelta, TableId};
+use rutile_statistics::Statistics;
 
 /// Maximum number of attempts to change a record that others change too.
 const ATTEMPTS_MAX: usize = 20;
@@ -188,7 +189,7 @@ impl XaManager {
             bqual: xid.bqual.clone(),
             format_id: xid.format_id,
             state: BranchState::Preparing,
-            server: self.catalog.server_id(),
+            server: self.catalog.membership().server_id(),
             parts: txn.as_ref().map_or(0, PreparedTransaction::part_count) as u32,
             tables: work.tables,
             changes: work.changes.to_vec(),
@@ -322,7 +323,7 @@ impl XaManager {
         let key = prepared::branch_key(xid);
         let snapshot = self.client().snapshot(self.client().timestamp().await?);
         let Some(value) = snapshot.get(&key).await? else { return Ok(None) };
-        let record: PreparedBranch = meta::decode(&key, &value)?;
+        let record: PreparedBranch = records::decode(&key, &value)?;
         match record.state {
             BranchState::Preparing | BranchState::Prepared => Ok(Some(record)),
             BranchState::Committing(_) | BranchState::RollingBack => {
@@ -338,7 +339,7 @@ impl XaManager {
         if txn.get(&record.key()).await?.is_some() {
             return Err(Error::XaDuplicateXid);
         }
-        txn.put(record.key(), meta::encode(record)?)?;
+        txn.put(record.key(), records::encode(record)?)?;
         if let Some(write_set) = write_set {
             for (index, key) in record.part_keys().into_iter().enumerate() {
                 let part = write_set.part(index).await?;
@@ -361,7 +362,7 @@ impl XaManager {
         state: BranchState,
         gate: Option<Arc<dyn CommitGate>>,
     ) -> Result<Option<PreparedBranch>> {
-        let next = PreparedBranch { state, server: self.catalog.server_id(), ..record.clone() };
+        let next = PreparedBranch { state, server: self.catalog.membership().server_id(), ..record.clone() };
         Ok(self.replace(record, Some(&next), gate).await?.then_some(next))
     }
 
@@ -378,12 +379,12 @@ impl XaManager {
                 .client()
                 .begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() })
                 .await?;
-            let stored = txn.get(&key).await?.map(|value| meta::decode::<PreparedBranch>(&key, &value));
+            let stored = txn.get(&key).await?.map(|value| records::decode::<PreparedBranch>(&key, &value));
             if stored.transpose()?.as_ref() != Some(record) {
                 return Ok(false);
             }
             match next {
-                Some(next) => txn.put(key.clone(), meta::encode(next)?)?,
+                Some(next) => txn.put(key.clone(), records::encode(next)?)?,
                 None => {
                     record.part_keys().into_iter().chain([key.clone()]).try_for_each(|key| txn.delete(key))?
                 }

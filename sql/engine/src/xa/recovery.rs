@@ -83,9 +83,9 @@ impl XaManager {
             return result;
         }
         // The servers are read after the records, so a server that is missing has not joined since.
-        let live = self.catalog.live_servers().await?;
+        let live = self.catalog.membership().live_servers().await?;
         for record in unfinished {
-            let is_running = if record.server == self.catalog.server_id() {
+            let is_running = if record.server == self.catalog.membership().server_id() {
                 self.attached.contains(&record.id)
             } else {
                 live.contains(&record.server)

@@ -148,7 +148,9 @@ impl BulkLoad {
     ) -> Result<Option<BulkLoad>> {
         let Some(catalog) = ctx.catalog.clone().filter(|_| is_eligible(table, ctx)) else { return Ok(None) };
         let is_being_created = catalog.snapshot().table_by_id(table.id).is_some_and(|(_, current)| {
-            current.change.is_some_and(|change| change.creates && change.server == catalog.server_id())
+            current
+                .change
+                .is_some_and(|change| change.creates && change.server == catalog.membership().server_id())
         });
         if is_being_created && publish::has_parents(table, ctx) {
             return Ok(None);
@@ -299,7 +301,7 @@ impl BulkLoad {
         self.ctx.effects.record_bulk_load(target.id, self.rows - count);
         let rows = rutile_expr::IoTarget { table: target.id.0, index: None };
         self.ctx.eval.stage.count_io(rows, |io| io.inserts += self.rows - count);
-        self.catalog.vector_indexes.cluster(target, &self.ctx.client, &self.ctx.cancel).await;
+        self.ctx.vector_indexes.cluster(target, &self.ctx.client, &self.ctx.cancel).await;
         Ok(LoadOutcome::Done { skipped: count })
     }
 

@@ -11,7 +11,7 @@ use rutile_client::{ScanOptions, Snapshot};
 use crate::context::StatementContext;
 use rutile_catalog::Catalog;
 use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
-use rutile_catalog::metadata_lock::{LockSet, LockWait, Precedence};
+use rutile_cluster::metadata_lock::{LockSet, LockWait, Precedence};
 use rutile_error::{Error, Result};
 use rutile_schema::model::lock::{LockMode, LockRequest};
 use rutile_schema::model::{CatalogChange, DatabaseInfo, InfoSchema, LoggedStatement, TableInfo};

@@ -39,20 +39,20 @@ pub use self::sessions::{RowLockInfo, SessionInfo, ThreadInfo, TransactionInfo, 
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_catalog::Catalog;
 use rutile_catalog::history::History;
-use rutile_catalog::metadata_lock::{LockSet, LockWait, Precedence};
-use rutile_catalog::schema_use::TransactionSchema;
-use rutile_catalog::service::SchemaLease;
-use rutile_catalog::statistics::{Analysis, Statistics};
 use rutile_catalog::temporary::TemporaryTables;
-use rutile_catalog::vector_index::VectorIndex;
+use rutile_cluster::membership::SchemaLease;
+use rutile_cluster::metadata_lock::{LockSet, LockWait, Precedence};
+use rutile_cluster::schema_use::TransactionSchema;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::ObjectName;
 use rutile_planner::context::{
     BindContext, Environment, FastPath, PlanSettings, RowRules, StatisticsSource, TableRules,
 };
 use rutile_planner::plan::SchemaRef;
-use rutile_schema::model::{IndexInfo, InfoSchema, TableId, TableInfo};
+use rutile_schema::model::{InfoSchema, TableId, TableInfo};
 use rutile_schema::statistics::TableStats;
+use rutile_statistics::{Analysis, Statistics};
+use rutile_vector::VectorIndexes;
 
 /// The state of one statement execution.
 pub struct StatementContext {
@@ -86,6 +86,8 @@ pub struct StatementContext {
     pub statistics: Arc<Statistics>,
     /// The statistics that this statement has in addition to the cache, or lacks.
     pub planning_statistics: Mutex<PlanningStatistics>,
+    /// This server's state of the vector indexes.
+    pub vector_indexes: Arc<VectorIndexes>,
     /// Access to server state: variables, connections and accounts.
     pub environment: Arc<dyn Environment>,
     /// Memory quota of the statement. Any allocation that grows with the data must be charged here first and
@@ -159,15 +161,6 @@ impl StatementContext {
             locks_reads: self.txn.locks_reads(),
             implicit_lock_max: self.txn.implicit_lock_max(),
         }
-    }
-
-    /// Returns this server's state of a vector index.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the statement does not run in a server.
-    pub fn vector_index(&self, table: &TableInfo, index: &IndexInfo) -> Result<Arc<VectorIndex>> {
-        Ok(self.server_catalog()?.vector_indexes.get(table, index))
     }
 
     /// Returns the server-wide catalog.

@@ -10,8 +10,8 @@ use crate::context::{ProcessInfo, SessionInfo, StatementContext, ThreadInfo};
 use futures::future::join_all;
 use rutile_auth::Privileges;
 use rutile_catalog::Catalog;
-use rutile_catalog::metadata_lock::ListedLock;
-use rutile_catalog::peers::{PeerError, PeerRequest};
+use rutile_cluster::metadata_lock::ListedLock;
+use rutile_cluster::peers::{PeerError, PeerRequest};
 use rutile_error::Error;
 use rutile_expr::{IoTarget, TableIo};
 use rutile_monitor::activity::{Activity, Actor};
@@ -195,7 +195,7 @@ impl PeerRequest for Truncate {
 ///
 /// # Errors
 ///
-/// Fails as [`Peers::call`](rutile_catalog::peers::Peers::call) does. Without a current catalog, the account's
+/// Fails as [`Peers::call`](rutile_cluster::peers::Peers::call) does. Without a current catalog, the account's
 /// privileges may have been revoked, so a request to another server fails too.
 pub async fn call<R: PeerRequest>(
     catalog: &Catalog,
@@ -203,7 +203,7 @@ pub async fn call<R: PeerRequest>(
     request: R,
     timeout: Duration,
 ) -> Result<R::Response, PeerError> {
-    if server != catalog.server_id() && !catalog.is_current() {
+    if server != catalog.membership().server_id() && !catalog.is_current() {
         return Err(PeerError::Failed("this server has lost contact with the cluster".to_owned()));
     }
     catalog.peers().call(server, request, timeout).await

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_catalog::vector_index::{Directory, Keys, VectorIndex};
 use rutile_error::Result;
 use rutile_expr::types::Datum;
 use rutile_schema::model::{IndexId, IndexInfo};
 use rutile_schema::table::index_kind::vector::Point;
 use rutile_schema::table::row::Handle;
+use rutile_vector::{Directory, Keys, VectorIndex};
 
 use super::{KeyMode, TableWriter};
 
@@ -28,7 +28,7 @@ impl TableWriter<'_> {
         let position = match self.directories.iter().position(|(id, ..)| *id == info.id) {
             Some(position) => position,
             None => {
-                let index = self.ctx.vector_index(self.table, info)?;
+                let index = self.ctx.vector_indexes.get(self.table, info);
                 let directory = index.latest_directory(&self.ctx.client).await?;
                 self.directories.push((info.id, index, directory));
                 self.directories.len() - 1

@@ -22,32 +22,44 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/auth", "base error parser"),
     ("sql/monitor", "base expr parser"),
     ("sql/schema", "auth base error expr parser proto spatial"),
-    ("sql/catalog", "auth base client error expr net parser proto schema"),
-    ("sql/binlog", "base catalog client error expr parser proto schema"),
+    ("sql/cluster", "base client error expr net proto schema"),
+    ("sql/catalog", "auth base client cluster error expr net parser proto schema"),
+    ("sql/statistics", "base catalog client cluster error expr proto schema"),
+    ("sql/vector", "base client error expr proto schema"),
+    ("sql/binlog", "base catalog client cluster error expr parser proto schema"),
     ("sql/planner", "auth base error expr parser schema"),
-    ("sql/executor", "auth base catalog client error expr monitor parser planner proto schema"),
-    ("sql/ddl", "auth base catalog client error executor expr parser planner proto schema"),
-    ("sql/backup", "auth catalog client ddl error executor expr parser proto schema"),
+    (
+        "sql/executor",
+        "auth base catalog client cluster error expr monitor parser planner proto schema statistics vector",
+    ),
+    (
+        "sql/ddl",
+        "auth base catalog client cluster error executor expr parser planner proto schema statistics vector",
+    ),
+    ("sql/backup", "auth catalog client cluster ddl error executor expr parser proto schema"),
     ("sql/mariadb", "expr parser"),
     ("sql/transfer", "expr net parser"),
     ("sql/replication", "expr mariadb parser schema transfer"),
     (
         "sql/engine",
-        "auth backup base binlog catalog client ddl error executor expr health monitor net parser planner \
-         proto replication schema",
+        "auth backup base binlog catalog client cluster ddl error executor expr health monitor net parser \
+         planner proto replication schema statistics vector",
     ),
     (
         "sql/server",
-        "auth backup base binlog catalog client ddl engine error executor expr health monitor net parser \
-         planner proto schema",
+        "auth backup base binlog catalog client cluster ddl engine error executor expr health monitor net \
+         parser planner proto schema statistics",
     ),
-    ("console", "auth backup base binlog catalog client engine error health monitor net proto schema server"),
+    (
+        "console",
+        "auth backup base binlog catalog client cluster engine error health monitor net proto schema server",
+    ),
     ("tools/import", "expr mariadb parser transfer"),
     ("tools/migrate", "expr mariadb parser replication schema transfer"),
     (
         "rutile",
-        "backup base catalog client console encryption engine health import kv migrate net parser pd \
-         proto schema server transfer",
+        "backup base catalog client cluster console encryption engine health import kv migrate net parser \
+         pd proto schema server transfer",
     ),
 ];
 

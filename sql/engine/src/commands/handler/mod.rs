@@ -16,7 +16,7 @@ use self::cursor::{Position, RowOrder, Scan};
 use crate::commands::{Caller, QueryResult};
 use crate::runner::{StatementRequest, authorize, planning};
 use crate::transaction::OpenTransaction;
-use rutile_catalog::metadata_lock::{LockOwner, LockSet, LockWait};
+use rutile_cluster::metadata_lock::{LockOwner, LockSet, LockWait};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_parser::NameCase;

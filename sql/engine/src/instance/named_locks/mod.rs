@@ -2,7 +2,7 @@
 //!
 //! Each lock is a replicated record: a `queue` of sessions, the first of which is the holder. Queues are changed
 //! by short optimistic transactions, so a lock survives any store failure and no transaction stays open. An
-//! entry is valid as long as its server is [registered](rutile_catalog::service::liveness).
+//! entry is valid as long as its server is [registered](rutile_catalog::service::leased_locks).
 //!
 //! Removing the first entry hands the lock to the next one. A waiter on the same server is woken; others poll.
 
@@ -21,8 +21,9 @@ use tokio::sync::{Mutex, Notify};
 
 use self::queue::QueueEntry;
 use super::connection::ConnectionHandle;
-use rutile_catalog::service::liveness::LeasedLock;
-use rutile_catalog::{Catalog, meta};
+use rutile_catalog::Catalog;
+use rutile_catalog::service::leased_locks::LeasedLock;
+use rutile_cluster::records;
 use rutile_error::{Error, Result};
 
 /// Number of latches that serialize this server's changes to a queue.
@@ -90,7 +91,7 @@ impl NamedLockManager {
     pub async fn acquire(self: &Arc<Self>, request: &LockRequest<'_>) -> Result<Acquisition<NamedLock>> {
         let ticket = self.catalog.client().timestamp().await?.0;
         let wake = Arc::clone(&self.waiters.entry(ticket).or_default());
-        let server = self.catalog.server_id();
+        let server = self.catalog.membership().server_id();
         let mut entry = QueueEntry { ticket, server, connection: request.connection.id, holds: Vec::new() };
         let mut lock = NamedLock {
             manager: Arc::clone(self),
@@ -224,7 +225,7 @@ impl NamedLockManager {
             if queue.is_empty() {
                 txn.delete(key.clone())?
             } else {
-                txn.put(key.clone(), meta::encode(&queue)?)?
+                txn.put(key.clone(), records::encode(&queue)?)?
             }
             match txn.commit().await {
                 Ok(_) => return Ok(queue),

@@ -5,7 +5,8 @@ use std::collections::HashSet;
 use rutile_client::Snapshot;
 use serde::{Deserialize, Serialize};
 
-use rutile_catalog::{Catalog, meta};
+use rutile_catalog::Catalog;
+use rutile_cluster::records;
 use rutile_error::Result;
 
 /// Key prefix of the queues. The lock's name follows.
@@ -32,7 +33,7 @@ pub(super) struct QueueEntry {
 }
 
 pub(super) fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Vec<QueueEntry>> {
-    value.map_or(Ok(Vec::new()), |value| meta::decode(key, value))
+    value.map_or(Ok(Vec::new()), |value| records::decode(key, value))
 }
 
 pub(super) async fn read(snapshot: &Snapshot, name: &str) -> Result<Vec<QueueEntry>> {
@@ -42,10 +43,10 @@ pub(super) async fn read(snapshot: &Snapshot, name: &str) -> Result<Vec<QueueEnt
 
 /// Removes the entries of the servers that have left the registry. Returns whether there were any.
 pub(super) async fn remove_void(queue: &mut Vec<QueueEntry>, catalog: &Catalog) -> Result<bool> {
-    let own = catalog.server_id();
+    let own = catalog.membership().server_id();
     let len = queue.len();
     if queue.iter().any(|entry| entry.server != own) {
-        let registered = catalog.registered_servers().await?;
+        let registered = catalog.membership().registered_servers().await?;
         queue.retain(|entry| entry.server == own || registered.contains(&entry.server));
     }
     Ok(queue.len() < len)

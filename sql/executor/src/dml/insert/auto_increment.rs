@@ -18,7 +18,7 @@ use rutile_expr::{Datum, SqlMode};
 
 use crate::context::StatementContext;
 use rutile_catalog::auto_id;
-use rutile_catalog::auto_increment::Series;
+use rutile_cluster::auto_increment::Series;
 use rutile_error::{Error, Result};
 use rutile_planner::context::VariableScope;
 use rutile_schema::model::{ColumnInfo, TableInfo};

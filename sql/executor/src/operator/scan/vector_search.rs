@@ -14,7 +14,6 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
-use rutile_catalog::vector_index::{Candidate, Search};
 use rutile_client::{KvPair, ReadView};
 use rutile_error::Result;
 use rutile_expr::Expr;
@@ -22,6 +21,7 @@ use rutile_planner::plan::physical::{PhysicalPlan, VectorSearch};
 use rutile_schema::model::{IndexInfo, TableInfo};
 use rutile_schema::table::index_kind::vector::Point;
 use rutile_schema::table::row::row_range;
+use rutile_vector::{Candidate, Search};
 
 use super::io_counts;
 use super::row_batch::{BatchDecoder, FEW_ROWS};
@@ -94,7 +94,7 @@ impl SearchState {
     async fn run(mut self, query: Point) -> Result<Option<Vec<RecordBatch>>> {
         let statement = Arc::clone(&self.ctx.statement);
         let view = self.ctx.view(None).await?;
-        let index = statement.vector_index(&self.table, &self.index)?;
+        let index = statement.vector_indexes.get(&self.table, &self.index);
         let effort = statement.settings.vector_search_effort;
         let mut search = Search::begin(index, self.table.id, query, effort, &view).await?;
         let fetched_max = FETCHED_ROWS_MIN.max(search.entries_estimate / FETCH_COST);

@@ -12,7 +12,7 @@ use crate::context::{RowLockInfo, SessionInfo, StatementContext, TransactionInfo
 use crate::system_tables::cluster::{self, ListMetadataLocks, ListSessions};
 use crate::system_tables::{datetime_from_ms, opt_string, opt_uint, string, uint};
 use crate::writer::decode_index_id;
-use rutile_catalog::metadata_lock::ListedLock;
+use rutile_cluster::metadata_lock::ListedLock;
 use rutile_error::Result;
 use rutile_schema::model::lock::LockKey;
 use rutile_schema::model::{HandleKind, TableId, TableInfo};

@@ -1,6 +1,6 @@
 //! The entries of vector indexes, as a build writes them: not yet assigned to a partition.
 //!
-//! `rutile_catalog::vector_index` has the whole layout, and maintains and searches the partitions.
+//! `rutile_vector` has the whole layout, and maintains and searches the partitions.
 
 pub mod code;
 

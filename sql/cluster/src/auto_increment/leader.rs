@@ -13,7 +13,7 @@ use rutile_schema::model::InfoSchema;
 
 use super::election::{LEADER_KEY, LEASE_MS, Leadership, optimistic, try_commit};
 use super::{Answer, Batch, CounterId, Demand};
-use crate::meta::sequence::{self, Sequence};
+use crate::auto_increment::sequence::{self, Sequence};
 
 /// The leader reserves the values that it expects to issue in this time. A failover skips at most those.
 const WINDOW_MS: u64 = 2_000;

@@ -41,7 +41,7 @@ pub fn key(table: TableId, sequence: Sequence) -> Vec<u8> {
 }
 
 /// Encodes the stored bound of a sequence.
-pub(crate) fn encode_bound(bound: u64) -> Vec<u8> {
+pub fn encode_bound(bound: u64) -> Vec<u8> {
     let mut value = Vec::with_capacity(8);
     codec::encode_u64(&mut value, bound);
     value
@@ -52,7 +52,7 @@ pub(crate) fn encode_bound(bound: u64) -> Vec<u8> {
 /// # Errors
 ///
 /// Fails if the value is corrupt.
-pub(crate) fn decode_bound(value: Option<&Bytes>) -> Result<u64> {
+pub fn decode_bound(value: Option<&Bytes>) -> Result<u64> {
     let bound = value.map_or(Ok(0), |value| codec::decode_u64(&mut &value[..]));
     bound.map_err(|error| Error::internal(format!("stored AUTO_INCREMENT value: {error}")))
 }

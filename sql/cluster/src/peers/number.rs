@@ -8,7 +8,7 @@
 use rutile_error::{Error, Result};
 
 use super::Peers;
-use crate::meta;
+use crate::records;
 
 /// Number of distinct server numbers, and so the maximum number of SQL servers.
 pub const SERVER_NUMBERS: u32 = 1 << 11;
@@ -39,7 +39,7 @@ impl Peers {
         self.refresh().await?;
         let registered = self.others();
         let mut number = None;
-        meta::update(&self.client, KEY, |claims: Option<Claims>| {
+        records::update(&self.client, KEY, |claims: Option<Claims>| {
             let mut claims = claims.unwrap_or_default();
             number = claim(&mut claims, self.id, &registered);
             Some(claims)

@@ -6,7 +6,7 @@ use rutile_client::Client;
 use rutile_error::Result;
 use serde::{Deserialize, Serialize};
 
-use crate::meta;
+use crate::records;
 
 const PREFIX: &[u8] = rutile_proto::reserved::TASKS;
 const HISTORY_SIZE_MAX: usize = 100;
@@ -47,7 +47,7 @@ impl BackgroundTask {
     /// Fails if the scan fails or a record is corrupt.
     pub fn list(client: &Client) -> BoxFuture<'_, Result<Vec<BackgroundTask>>> {
         Box::pin(async move {
-            let mut tasks: Vec<BackgroundTask> = meta::scan_records(client, PREFIX).await?;
+            let mut tasks: Vec<BackgroundTask> = records::scan_records(client, PREFIX).await?;
             tasks.sort_by_key(|task| std::cmp::Reverse(task.updated_ms));
             Ok(tasks)
         })
@@ -62,7 +62,7 @@ impl BackgroundTask {
     pub fn save<'a>(&'a mut self, client: &'a Client) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.updated_ms = now_ms();
-            meta::update(client, &key(self.id), |existing: Option<BackgroundTask>| {
+            records::update(client, &key(self.id), |existing: Option<BackgroundTask>| {
                 if existing.as_ref().is_some_and(|task| task.kind != self.kind) {
                     return existing;
                 }
@@ -74,7 +74,7 @@ impl BackgroundTask {
                 let mut tasks = BackgroundTask::list(client).await?;
                 tasks.retain(|task| task.kind == self.kind);
                 for old in tasks.iter().skip(HISTORY_SIZE_MAX) {
-                    meta::update(client, &key(old.id), |_| None::<BackgroundTask>).await?;
+                    records::update(client, &key(old.id), |_| None::<BackgroundTask>).await?;
                 }
             }
             Ok(())

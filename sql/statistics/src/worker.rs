@@ -15,9 +15,9 @@ use super::build::{self, HistogramRequests};
 use super::cache::Statistics;
 use super::sample;
 use super::store::{StoredStats, TableCounts};
-use crate::peers::PeerRequest;
-use crate::service::Catalog;
-use crate::service::tasks::{ClusterTask, TaskAssignment};
+use rutile_catalog::service::Catalog;
+use rutile_cluster::peers::PeerRequest;
+use rutile_cluster::tasks::{ClusterTask, TaskAssignment};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_schema::model::lock::LockKey;
@@ -283,7 +283,7 @@ impl StatsWorker {
                     [(&candidates.large, usize::MAX), (&candidates.small, SMALL_TABLES_MAX)]
                 {
                     if !outdated.is_empty() && tick.is_multiple_of(search_ticks(outdated.len())) {
-                        let assignment = self.catalog.task_assignment().await?;
+                        let assignment = self.catalog.membership().task_assignment().await?;
                         candidates.due.extend(self.find_due(outdated, limit, &assignment, settings));
                     }
                 }
@@ -371,7 +371,7 @@ impl StatsWorker {
         let deadline = Instant::now() + TICK;
         while let Some(id) = due.pop_front() {
             // The next search follows the new assignment.
-            if !self.catalog.is_assigned(ClusterTask::AutoAnalyze(id)).await? {
+            if !self.catalog.membership().is_assigned(ClusterTask::AutoAnalyze(id)).await? {
                 due.clear();
                 break;
             }

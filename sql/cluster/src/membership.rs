@@ -10,13 +10,13 @@
 //! A server's catalog is *current* while its lease is valid and it has loaded every change that was committed more than
 //! `LEASE_MS` ago. Only then does it serve clients, so a change need not wait longer than that for any server.
 //!
-//! An expired entry is deleted once the server's [liveness lease](super::liveness) has ended too, or once others
+//! An expired entry is deleted once the server's [liveness lease](crate::liveness) has ended too, or once others
 //! have been able to renew theirs for `GRACE_MS` while it could not, because strong metadata locks wait for it.
 //!
 //! A server that has recently missed renewals is *unresponsive*: other servers take over its work, in
 //! particular its DDL jobs.
 //!
-//! The cluster's background [tasks](super::tasks) are divided among the responsive servers.
+//! The cluster's background [tasks](crate::tasks) are divided among the responsive servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,45 +25,37 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use rutile_base::clock;
 use rutile_client::{Client, TxnMode, TxnOptions};
-use rutile_expr::{ExecutionStage, StageGuard, SystemZone};
+use rutile_error::{Error, Result};
+use rutile_expr::SystemZone;
 use rutile_proto::ids::{LeaseId, Timestamp};
 use rutile_proto::release::Release;
 use tokio::sync::watch;
 
-use super::retained::RetainedDefinitions;
-use super::tasks::{Candidate, TaskAssignment};
-use crate::meta;
-use crate::meta::{Meta, ServerEntry};
 use crate::metadata_lock::{Audience, RegisteredServer, ServerLocks};
 use crate::peers::Peers;
-use crate::schema_use::{OlderUsers, SchemaUsers, VersionsInUse};
-use rutile_error::{Error, Result};
-use rutile_schema::model::TableId;
+use crate::records::encode;
+use crate::registry::{self, RetainedSizes, ServerEntry, server_key};
+use crate::schema_use::VersionsInUse;
+use crate::tasks::{Candidate, ClusterTask, TaskAssignment};
 
 /// Duration of the schema lease.
 pub const LEASE_MS: u64 = 6_000;
 /// Time for which an expired entry is kept unless its liveness lease has ended. It outlasts the restart of a store.
 const GRACE_MS: u64 = 14_000;
 /// Maximum time that a commit or the holder of a lock waits for the schema lease to be renewed.
-pub(super) const RENEWAL_WAIT: Duration = Duration::from_secs(50);
+pub const RENEWAL_WAIT: Duration = Duration::from_secs(50);
 /// Interval between lease renewals.
 const RENEW_MS: u64 = 1_000;
 /// Age of an entry at which its server counts as unresponsive.
 const UNRESPONSIVE_MS: u64 = 2_000;
 /// Offset of the system clock from which a server leaves the cluster's tasks to others.
 const CLOCK_OFFSET_US_MAX: i64 = 60_000_000;
-/// Polling interval while a schema change waits for other servers.
-const WAIT_REMOTE_MS: u64 = 10;
-/// Polling interval while a schema change waits for local statements and transactions.
-const WAIT_LOCAL_MS: u64 = 2;
-/// Interval between updates of the wait state shown in the process list.
-const WAIT_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// This server's membership in the registry.
 pub struct Membership {
     client: Client,
     id: u64,
-    pub(super) peers: Arc<Peers>,
+    peers: Arc<Peers>,
     /// See [`ServerEntry::predecessor`].
     predecessor: Option<LeaseId>,
     started: Instant,
@@ -72,7 +64,6 @@ pub struct Membership {
     written: parking_lot::Mutex<Option<PublishedEntry>>,
     /// Whether the entry was found deleted since the last renewal took effect.
     was_deleted: AtomicBool,
-    pub(super) retained: RetainedDefinitions,
 }
 
 /// This server's view of its schema lease.
@@ -133,31 +124,41 @@ impl Membership {
             started: Instant::now(),
             lease: watch::Sender::new(SchemaLease::default()),
             written: parking_lot::Mutex::new(None),
-            retained: RetainedDefinitions::default(),
             was_deleted: AtomicBool::new(false),
         }
     }
 
     /// Returns this server's ID, chosen randomly at each start.
-    pub fn id(&self) -> u64 {
+    #[inline]
+    pub fn server_id(&self) -> u64 {
         self.id
     }
 
+    /// Returns the RPC service between SQL servers.
+    #[inline]
+    pub fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    #[inline]
     fn elapsed_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
 
     /// Returns the current lease.
+    #[inline]
     pub fn lease(&self) -> SchemaLease {
         *self.lease.borrow()
     }
 
     /// Returns whether the lease is valid according to the local clock.
+    #[inline]
     pub fn has_lease(&self) -> bool {
         self.elapsed_ms() < self.lease().ends_ms
     }
 
     /// Returns whether the catalog is current according to the local clock.
+    #[inline]
     pub fn is_current(&self) -> bool {
         self.elapsed_ms() < self.lease().current_until_ms()
     }
@@ -190,7 +191,11 @@ impl Membership {
     }
 
     /// Waits until the entry is known to exist, unless it was renewed so recently that it cannot have been deleted.
-    pub(super) async fn await_recent_renewal(&self) -> Result<()> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the lease is not renewed in time, or if no timestamp can be obtained.
+    pub async fn await_recent_renewal(&self) -> Result<()> {
         if self.elapsed_ms() + LEASE_MS >= self.lease().ends_ms + UNRESPONSIVE_MS {
             self.await_lease(Timestamp::ZERO, RENEWAL_WAIT).await?;
             self.await_lease(self.client.timestamp().await?, RENEWAL_WAIT).await?;
@@ -206,7 +211,7 @@ impl Membership {
     }
 
     /// Writes the entry if it has changed or is due for renewal. The lease takes effect when the renewal is
-    /// passed to [`Membership::activate`].
+    /// passed to [`Membership::activate`]. `retained` is called only if the entry is written.
     ///
     /// # Errors
     ///
@@ -216,6 +221,7 @@ impl Membership {
         client: &Client,
         in_use: VersionsInUse,
         locks: ServerLocks,
+        retained: impl FnOnce() -> RetainedSizes,
     ) -> Result<Option<Renewal>> {
         let now_ms = self.elapsed_ms();
         let previous = self.written.lock().clone();
@@ -230,7 +236,6 @@ impl Membership {
         // read that has missed it.
         let txn =
             client.begin(TxnOptions { autocommit: true, waits_for_locks: true, ..optimistic() }).await?;
-        let meta = Meta::new(&txn).await?;
         let now = txn.start_ts().await?;
         let until_ms = now.physical_ms() + LEASE_MS;
         let release = Some(Release::current().to_string());
@@ -249,15 +254,15 @@ impl Membership {
             has_wrong_clock,
             time_zone: Some(SystemZone::of_process().to_string()),
             memory_limit_bytes: Some(rutile_base::memory::limit_bytes()),
-            retained: self.retained.sizes(),
+            retained: retained(),
         };
         // A deletion starts after the lease, so it conflicts with a renewal that starts within it.
         if previous.as_ref().is_some_and(|before| before.entry.until_ms < now.physical_ms())
-            && !meta.has_server(self.id).await?
+            && txn.view(now).get(&server_key(self.id)).await?.is_none()
         {
             self.was_deleted.store(true, Ordering::Relaxed);
         }
-        meta.put_server(self.id, &entry)?;
+        txn.put(server_key(self.id), encode(&entry)?)?;
         let committed = txn.commit().await?;
         let was_valid = |before: PublishedEntry| {
             committed.is_some_and(|committed| committed.physical_ms() <= before.entry.until_ms)
@@ -274,10 +279,12 @@ impl Membership {
             lease.ends_ms = renewal.written.at_ms + LEASE_MS;
             lease.until = Timestamp::compose(renewal.written.entry.until_ms, 0);
             if renewal.expired {
-                (lease.expirations, lease.began_ms) = (lease.expirations + 1, self.elapsed_ms());
+                lease.expirations += 1;
+                lease.began_ms = self.elapsed_ms();
             }
             if self.was_deleted.swap(false, Ordering::Relaxed) {
-                (lease.generation, lease.generation_began) = (lease.generation + 1, lease.expirations);
+                lease.generation += 1;
+                lease.generation_began = lease.expirations;
             }
         });
     }
@@ -288,9 +295,13 @@ impl Membership {
     ///
     /// Fails if the deletion cannot be committed.
     pub async fn deregister(&self, client: &Client) -> Result<()> {
-        self.lease.send_modify(|lease| (lease.ends_ms, lease.until) = (0, Timestamp::ZERO));
+        self.lease.send_modify(|lease| {
+            lease.ends_ms = 0;
+            lease.until = Timestamp::ZERO;
+        });
         let txn = client.begin(optimistic()).await?;
-        Meta::new(&txn).await?.delete_server(self.id)?;
+        txn.start_ts().await?;
+        txn.delete(server_key(self.id))?;
         txn.commit().await?;
         Ok(())
     }
@@ -311,13 +322,17 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if the registry cannot be read or updated.
-    pub async fn registered(&self) -> Result<Vec<u64>> {
+    pub async fn registered_servers(&self) -> Result<Vec<u64>> {
         let (_, servers) = self.read(&self.client).await?;
         Ok(servers.into_iter().map(|(id, _)| id).collect())
     }
 
     /// Returns the servers whose metadata locks are valid at `ts`, which was requested after `started`.
-    pub(super) async fn lock_servers(
+    ///
+    /// # Errors
+    ///
+    /// Fails if the registry cannot be read or updated.
+    pub async fn lock_servers(
         &self,
         client: &Client,
         started: Instant,
@@ -365,7 +380,7 @@ impl Membership {
                 }
             };
             let mut registered = Vec::new();
-            for (id, entry) in meta::servers(&client.snapshot(ts)).await? {
+            for (id, entry) in registry::servers(&client.snapshot(ts)).await? {
                 if id == self.id || !has_failed(&entry) || !self.delete(id, ts).await? {
                     registered.push((id, entry));
                 }
@@ -378,7 +393,8 @@ impl Membership {
     /// Deletes a server's entry, unless it has been written since `read_ts`. Returns whether it did.
     async fn delete(&self, id: u64, read_ts: Timestamp) -> Result<bool> {
         let txn = self.client.begin(TxnOptions { start_ts: Some(read_ts), ..optimistic() }).await?;
-        Meta::new(&txn).await?.delete_server(id)?;
+        txn.start_ts().await?;
+        txn.delete(server_key(id))?;
         match txn.commit().await {
             Ok(_) => Ok(true),
             Err(error) if error.is_retryable_transaction() => Ok(false),
@@ -391,7 +407,7 @@ impl Membership {
     /// # Errors
     ///
     /// Fails if the registry cannot be read or updated.
-    pub async fn responsive(&self) -> Result<Vec<u64>> {
+    pub async fn responsive_servers(&self) -> Result<Vec<u64>> {
         Ok(self.renewed_within(UNRESPONSIVE_MS).await?.into_iter().map(|server| server.id).collect())
     }
 
@@ -401,114 +417,55 @@ impl Membership {
         Ok(candidates(&live, self.client.timestamp().await?.physical_ms(), age_ms))
     }
 
-    /// Divides the cluster's tasks among the responsive servers.
+    /// Returns whether schema changes are certain to have waited for a read that has just ended. `lease` is the lease from
+    /// before the reader obtained its definitions.
+    #[inline]
+    pub fn lease_covers_read(&self, lease: &SchemaLease) -> bool {
+        self.has_lease() && self.lease().expirations == lease.expirations
+    }
+
+    /// Returns the current assignment of the cluster's background tasks to the responsive servers.
     ///
     /// # Errors
     ///
-    /// Fails if the registry cannot be read or updated.
-    pub async fn assignment(&self) -> Result<TaskAssignment> {
+    /// Fails if the server registry cannot be read.
+    pub async fn task_assignment(&self) -> Result<TaskAssignment> {
         self.assignment_within(UNRESPONSIVE_MS).await
     }
 
-    /// Divides the cluster's tasks among all servers with a valid lease.
+    /// Returns whether a task is assigned to this server. Two servers may both believe so while the registry changes.
     ///
     /// # Errors
     ///
-    /// Fails if the registry cannot be read or updated.
-    pub async fn undisputed_assignment(&self) -> Result<TaskAssignment> {
-        self.assignment_within(LEASE_MS).await
+    /// Fails if the server registry cannot be read.
+    pub async fn is_assigned(&self, task: ClusterTask) -> Result<bool> {
+        Ok(self.task_assignment().await?.is_local(task))
     }
 
-    /// A server without a lease assigns nothing.
+    /// Like [`Membership::is_assigned`], for work that is expensive to take over: an unresponsive server is replaced only when
+    /// its lease has expired.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server registry cannot be read.
+    pub async fn is_assigned_undisputed(&self, task: ClusterTask) -> Result<bool> {
+        Ok(self.assignment_within(LEASE_MS).await?.is_local(task))
+    }
+
+    /// Returns the IDs of the servers with a valid lease.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server registry cannot be read or updated.
+    pub async fn live_servers(&self) -> Result<Vec<u64>> {
+        Ok(self.live().await?.into_iter().map(|(id, _)| id).collect())
+    }
+
+    /// Divides the tasks among the servers whose entries are at most `age_ms` old. A server without a lease
+    /// assigns nothing.
     async fn assignment_within(&self, age_ms: u64) -> Result<TaskAssignment> {
         let servers = if self.has_lease() { self.renewed_within(age_ms).await? } else { Vec::new() };
         Ok(TaskAssignment::new(self.id, servers))
-    }
-
-    /// Waits until no server has one of `users`. Reports the blocker in `stage`.
-    ///
-    /// # Errors
-    ///
-    /// Returns `LockWaitTimeout` after `timeout`, or fails if the registry cannot be read.
-    pub fn wait_for<'a>(
-        &'a self,
-        locks: &'a Arc<SchemaUsers>,
-        users: OlderUsers<'a>,
-        timeout: Duration,
-        stage: &'a ExecutionStage,
-    ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let waiting = async {
-                let mut reporter = WaitReporter::new(stage);
-                while locks.has(users) {
-                    reporter.show(|| match locks.blocking_connections(users).as_slice() {
-                        [] => "waiting for a statement that is being planned".to_owned(),
-                        [connection] => format!("waiting for the transaction of connection {connection}"),
-                        [connection, others @ ..] => {
-                            format!(
-                                "waiting for the transactions of connection {connection} and {} others",
-                                others.len()
-                            )
-                        }
-                    });
-                    tokio::time::sleep(Duration::from_millis(WAIT_LOCAL_MS)).await;
-                }
-                loop {
-                    let servers = self.live().await?;
-                    let mut other_servers = servers.iter().filter(|(id, _)| *id != self.id);
-                    let holder = match other_servers.find_map(|(_, entry)| blocker(entry, users)) {
-                        Some(holder) => holder,
-                        // A session gives up its metadata locks only after it has stored its prepared branch, so the
-                        // branches are read last.
-                        None if self.has_prepared_user(users.tables, users.version).await? => {
-                            "a prepared XA transaction".to_owned()
-                        }
-                        None => return Ok(()),
-                    };
-                    reporter.show(|| format!("waiting for {holder}"));
-                    tokio::time::sleep(Duration::from_millis(WAIT_REMOTE_MS)).await;
-                }
-            };
-            tokio::time::timeout(timeout, waiting).await.unwrap_or(Err(Error::LockWaitTimeout))
-        })
-    }
-
-    /// Returns whether a prepared XA transaction uses a definition of `tables` older than `version`.
-    async fn has_prepared_user(&self, tables: &[TableId], version: i64) -> Result<bool> {
-        if tables.is_empty() {
-            return Ok(false);
-        }
-        let branches = meta::prepared::branches(&self.client).await?;
-        Ok(branches.iter().any(|branch| branch.uses_older(tables, version)))
-    }
-}
-
-/// Describes one of `users` on another server.
-fn blocker(entry: &ServerEntry, users: OlderUsers<'_>) -> Option<String> {
-    if let Some(connection) = entry.in_use.blocking_connection(users) {
-        return Some(format!("the transaction of connection {connection} of another SQL server"));
-    }
-    (entry.in_use.schema < users.version).then(|| "another SQL server to load the new schema".to_owned())
-}
-
-/// Shows the blocker in the process list once the wait is long enough to be noticed.
-struct WaitReporter<'a> {
-    stage: &'a ExecutionStage,
-    guard: Option<StageGuard<'a>>,
-    next: Instant,
-}
-
-impl<'a> WaitReporter<'a> {
-    fn new(stage: &'a ExecutionStage) -> WaitReporter<'a> {
-        WaitReporter { stage, guard: None, next: Instant::now() + WAIT_REPORT_INTERVAL }
-    }
-
-    fn show(&mut self, text: impl FnOnce() -> String) {
-        if Instant::now() >= self.next {
-            drop(self.guard.take());
-            self.guard = Some(self.stage.enter(text()));
-            self.next = Instant::now() + WAIT_REPORT_INTERVAL;
-        }
     }
 }
 

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use ring::{digest, hmac};
 
-use crate::meta::endpoint::Secret;
+use crate::registry::endpoint::Secret;
 
 /// Number of later requests from the same sender that may overtake a request.
 const REPLAY_WINDOW: usize = 4096;

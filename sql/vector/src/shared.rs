@@ -22,6 +22,8 @@ use super::maintenance;
 
 /// Number of changes after which a partition is visited while the index is being written.
 pub(super) const VISIT_CHANGES: usize = 48;
+/// Interval between checks for indexes that need maintenance.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without writes after which every changed partition is visited.
 const IDLE_TIME: Duration = Duration::from_secs(1);
 /// A visit that could not finish its work is followed by a pause of this many times its duration.
@@ -127,8 +129,20 @@ impl VectorIndexes {
         Arc::clone(self.indexes.lock().entry(id).or_insert_with(new))
     }
 
+    /// Periodically starts the maintenance of the vector indexes that this server has used, until `stop`.
+    pub async fn maintain(
+        self: Arc<Self>,
+        client: Client,
+        current_schema: impl Fn() -> Arc<InfoSchema>,
+        stop: CancellationToken,
+    ) {
+        while stop.run_until_cancelled(tokio::time::sleep(MAINTENANCE_INTERVAL)).await.is_some() {
+            self.start_maintenance(&current_schema(), &client, &stop);
+        }
+    }
+
     /// Forgets the dropped indexes, and starts a maintenance task for each public index that needs one.
-    pub fn start_maintenance(&self, schema: &InfoSchema, client: &Client, stop: &CancellationToken) {
+    fn start_maintenance(&self, schema: &InfoSchema, client: &Client, stop: &CancellationToken) {
         for (index, guard) in self.take_due(schema) {
             let client = client.clone();
             let stop = stop.clone();

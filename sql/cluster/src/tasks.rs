@@ -48,7 +48,7 @@ impl ClusterTask {
 
 /// A server that can run tasks.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Candidate {
+pub(crate) struct Candidate {
     pub id: u64,
     /// Such a server gets tasks only if there is no other kind.
     pub has_wrong_clock: bool,
@@ -62,7 +62,7 @@ pub struct TaskAssignment {
 }
 
 impl TaskAssignment {
-    pub(super) fn new(local: u64, candidates: Vec<Candidate>) -> TaskAssignment {
+    pub(crate) fn new(local: u64, candidates: Vec<Candidate>) -> TaskAssignment {
         TaskAssignment { local, candidates }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A statement pins the whole schema during name resolution and planning, and afterwards only the tables that
 //! it references. A transaction holds every table that it has accessed until it ends. A schema change takes
-//! its next step only when no session on this or any other server (see `service::servers`) uses a definition
+//! its next step only when no session on this or any other server (see [`membership`](crate::membership)) uses a definition
 //! older than that of the previous step.
 
 use std::collections::BTreeMap;

@@ -20,6 +20,7 @@
 
 mod election;
 mod leader;
+pub mod sequence;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 use self::election::{Election, Leadership, RENEW_INTERVAL};
 use crate::peers::{PeerRequest, Peers};
 
-pub(crate) use self::election::try_commit;
+pub use self::election::try_commit;
 /// Time without an answer after which a caller checks whether the leader must be replaced.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Interval between such checks.
@@ -55,12 +56,14 @@ const EVICT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Identifies a counter. Lowering a table's AUTO_INCREMENT starts a new epoch, because a counter never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct CounterId {
+pub struct CounterId {
     table: TableId,
     epoch: u32,
 }
 
 impl CounterId {
+    /// Returns the current counter of a table.
+    #[inline]
     pub fn of(table: &TableInfo) -> CounterId {
         CounterId { table: table.id, epoch: table.auto_increment_epoch }
     }
@@ -79,7 +82,7 @@ pub struct Series {
 
 impl Series {
     /// All positive integers.
-    pub(crate) const ALL: Series = Series { increment: 1, offset: 1 };
+    pub const ALL: Series = Series { increment: 1, offset: 1 };
 
     /// Creates a series. As in MySQL, an offset above the increment is ignored.
     pub fn new(increment: u64, offset: u64) -> Series {
@@ -99,7 +102,7 @@ impl Series {
 
 /// An operation on a counter: raise its next value to `min`, and then take `count` consecutive values of `series`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Demand {
+pub struct Demand {
     pub min: u64,
     pub count: u64,
     pub series: Series,
@@ -172,7 +175,7 @@ struct Queue {
 }
 
 /// One server's access to the counters.
-pub(crate) struct Counters {
+pub struct Counters {
     client: Client,
     peers: Arc<Peers>,
     election: Election,

@@ -1,19 +1,14 @@
-//! The server's liveness lease, and the locks of sessions that depend on it.
+//! The locks of a session that last only as long as the server's entry in the registry.
 //!
-//! Row locks name the lease, and a commit checks them itself. Named locks and metadata locks name the server instead, and
-//! last as long as its entry in the registry. Others delete that entry only when the lease has ended
-//! and their timestamps have passed the last one at which the server may commit. A server that finds its entry deleted
-//! starts a new *generation*, in which the sessions that held such locks commit nothing.
+//! Named locks and metadata locks end when the server starts a new [generation](rutile_cluster::liveness).
+//! A session that held such a lock in an earlier generation commits nothing.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use rutile_client::{Client, CommitGate};
+use rutile_client::CommitGate;
 use rutile_error::{Error, Result};
-use rutile_proto::ids::LeaseId;
-use tokio_util::sync::CancellationToken;
 
 use super::Catalog;
 use super::commit_gate::SchemaGate;
@@ -34,7 +29,7 @@ pub(super) async fn session_gate() -> Result<Option<Arc<dyn CommitGate>>> {
     locks.has_changed_catalog.store(true, Ordering::Relaxed);
     let Some(generation) = locks.generation().or(*locks.statement.lock()) else { return Ok(None) };
     catalog.membership.await_recent_renewal().await?;
-    if generation != catalog.lease().generation {
+    if generation != catalog.membership().lease().generation {
         return Err(Error::LockLost);
     }
     Ok(Some(SchemaGate::for_generation(&catalog, generation)))
@@ -48,28 +43,6 @@ pub(super) fn session_replica_access() -> Option<ReplicaAccess> {
 /// Runs `cleanup`, whose catalog changes commit even if the session has lost its locks.
 pub async fn unfenced<T>(cleanup: impl Future<Output = T>) -> T {
     SESSION.scope(None, cleanup).await
-}
-
-/// Takes the client's liveness lease, if the cluster has such leases, and renews it on a thread until `stop`.
-///
-/// The lease's id is saved in `file`, and the lease that the file named before ends at once. The caller must therefore
-/// hold the lock on the file's directory, which proves that the previous process is dead. Returns that earlier lease.
-pub(super) async fn start(
-    client: &Client,
-    file: Option<&Path>,
-    stop: CancellationToken,
-) -> Result<Option<LeaseId>> {
-    let predecessor = file.and_then(|file| std::fs::read_to_string(file).ok()?.parse::<LeaseId>().ok());
-    let Some(lease) = client.take_lease(predecessor).await? else { return Ok(None) };
-    if let Some(file) = file
-        && let Err(error) = std::fs::write(file, lease.id().to_string())
-    {
-        tracing::warn!(%error, file = %file.display(), "cannot save the id of the liveness lease");
-    }
-    super::spawn_thread("rutile-liveness", async move {
-        stop.run_until_cancelled(lease.keep_alive()).await;
-    })?;
-    Ok(predecessor)
 }
 
 /// Tracks the generation in which one session has taken its named locks and table locks.
@@ -109,7 +82,7 @@ pub struct LeasedLock {
 impl LeasedLocks {
     /// Adds a lock, before it is requested.
     pub fn add(self: &Arc<Self>, catalog: &Arc<Catalog>) -> LeasedLock {
-        let generation = catalog.lease().generation;
+        let generation = catalog.membership().lease().generation;
         self.held.lock().get_or_insert(Held { count: 0, generation }).count += 1;
         LeasedLock { locks: Arc::clone(self), catalog: Arc::clone(catalog) }
     }
@@ -117,7 +90,7 @@ impl LeasedLocks {
     /// Fences a statement, before it requests its locks. Unlike with [`LeasedLocks::add`], only the statement fails if
     /// they are lost.
     pub fn fence_statement(self: &Arc<Self>, catalog: &Catalog) -> StatementFence {
-        *self.statement.lock() = Some(catalog.lease().generation);
+        *self.statement.lock() = Some(catalog.membership().lease().generation);
         StatementFence(Arc::clone(self))
     }
 
@@ -157,7 +130,7 @@ impl LeasedLocks {
 
     /// Returns whether the server knows that the session has lost a lock.
     pub fn are_lost(&self, catalog: &Catalog) -> bool {
-        self.generation().is_some_and(|generation| generation != catalog.lease().generation)
+        self.generation().is_some_and(|generation| generation != catalog.membership().lease().generation)
     }
 
     /// Checks that the session still holds its locks. It waits if the server has not reached the cluster lately.
@@ -175,7 +148,7 @@ impl LeasedLocks {
 
 impl Drop for LeasedLock {
     fn drop(&mut self) {
-        let generation = self.catalog.lease().generation;
+        let generation = self.catalog.membership().lease().generation;
         self.locks.held.lock().take_if(|held| {
             held.count -= 1;
             held.count == 0 && held.generation == generation

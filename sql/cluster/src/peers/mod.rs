@@ -33,8 +33,8 @@ use tokio_util::sync::CancellationToken;
 use self::auth::Credentials;
 pub use self::number::SERVER_NUMBERS;
 use self::transport::Peer;
-use crate::meta::endpoint::{PeerEndpoint, Secret};
-use crate::meta::{self, RetainedSizes, ServerEntry};
+use crate::registry::endpoint::{PeerEndpoint, Secret};
+use crate::registry::{self, RetainedSizes, ServerEntry};
 
 /// Time for which a server that starts or stops waits for the others to take notice.
 const BROADCAST_TIMEOUT: Duration = Duration::from_millis(500);
@@ -188,7 +188,7 @@ impl Peers {
     }
 
     /// Returns the sizes of the dropped definitions that each other server in the cached registry still holds.
-    pub(crate) fn retained_sizes(&self) -> Vec<RetainedSizes> {
+    pub fn retained_sizes(&self) -> Vec<RetainedSizes> {
         self.directory.read().retained.clone()
     }
 
@@ -322,12 +322,12 @@ impl Peers {
     pub async fn refresh(&self) -> rutile_error::Result<()> {
         let read_at = Instant::now();
         let snapshot = self.client.snapshot(self.client.timestamp().await?);
-        self.update(read_at, &meta::servers(&snapshot).await?);
+        self.update(read_at, &registry::servers(&snapshot).await?);
         Ok(())
     }
 
     /// Makes the servers that can be reached read the registry, after this server has joined or left it.
-    pub(crate) async fn broadcast_registry_change(&self) {
+    pub async fn broadcast_registry_change(&self) {
         for (server, result) in self.call_others(RegistryChanged, BROADCAST_TIMEOUT).await {
             if let Err(error) = result {
                 tracing::info!(address = self.address_of(server), %error, "cannot reach another SQL server");
@@ -336,7 +336,7 @@ impl Peers {
     }
 
     /// Stops handling requests, and drops the handlers together with the state that they refer to.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         let handlers = std::mem::take(&mut *self.handlers.write());
         drop(handlers);
         self.closed.cancel();

@@ -40,15 +40,13 @@ use parking_lot::{Mutex, RwLock};
 use rutile_client::Client;
 use rutile_error::{Error, Result};
 use rutile_expr::ExecutionStage;
-use rutile_schema::model::implied_locks::RowChanges;
 use rutile_schema::model::lock::{LockKey, LockMode, LockRequest};
 use rutile_schema::model::{InfoSchema, TableChange};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-pub use self::published::ServerLocks;
-pub(crate) use self::published::{Audience, ClusterView, RegisteredServer};
+pub use self::published::{Audience, ClusterView, RegisteredServer, ServerLocks};
 use self::queue::{Goal, HeldLock, Holder, Progress, Queue, Step, Waiter};
 use crate::schema_use::TouchedTables;
 
@@ -81,7 +79,7 @@ pub struct ListedLock {
 impl LockManager {
     /// Creates the manager. `may_be_alone` requires that a restart ends the server's entry at once, because the successor
     /// would otherwise wait for it before it runs any statement.
-    pub(crate) fn new(client: Client, server: u64, may_be_alone: bool) -> Arc<LockManager> {
+    pub fn new(client: Client, server: u64, may_be_alone: bool) -> Arc<LockManager> {
         Arc::new(LockManager {
             client,
             queue: RwLock::new(Queue::new(server, may_be_alone)),
@@ -127,52 +125,52 @@ impl LockManager {
     }
 
     /// Returns the state for this server's registry entry.
-    pub(crate) fn published(&self) -> ServerLocks {
+    pub fn published(&self) -> ServerLocks {
         self.queue.read().published()
     }
 
     /// Returns the signal for the task that writes the registry entry.
-    pub(crate) fn outdated(&self) -> &Notify {
+    pub fn outdated(&self) -> &Notify {
         &self.outdated
     }
 
     /// Returns the signal for the task that reads the registry.
-    pub(crate) fn has_news(&self) -> &Notify {
+    pub fn has_news(&self) -> &Notify {
         &self.has_news
     }
 
     /// Returns the number for [`ClusterView::sequence`].
-    pub(crate) fn sequence(&self) -> u64 {
+    pub fn sequence(&self) -> u64 {
         self.queue.read().sequence()
     }
 
     /// Returns whether a strong request of this server has not been granted.
-    pub(crate) fn has_strong_request(&self) -> bool {
+    pub fn has_strong_request(&self) -> bool {
         self.queue.read().has_strong_request()
     }
 
     /// Acts on a read of the registry. The catalog must have been loaded since that read.
-    pub(crate) fn set_view(&self, view: ClusterView) {
+    pub fn set_view(&self, view: ClusterView) {
         self.update(|queue| queue.set_view(view));
         self.viewed_at.send_replace(Instant::now());
     }
 
     /// Returns the time since the last view took effect.
-    pub(crate) fn view_age(&self) -> Duration {
+    pub fn view_age(&self) -> Duration {
         self.viewed_at.borrow().elapsed()
     }
 
-    pub(crate) fn set_schema(&self, schema: Arc<InfoSchema>) {
+    pub fn set_schema(&self, schema: Arc<InfoSchema>) {
         self.update(|queue| queue.set_schema(schema));
     }
 
     /// Discards all locks, after the other servers have deleted this server's entry.
-    pub(crate) fn lose_all(&self) {
+    pub fn lose_all(&self) {
         self.update(Queue::lose_all);
     }
 
     /// Waits until every server with a valid lease has acted on this server's current locks and catalog version.
-    pub(crate) async fn await_acknowledgement(&self) {
+    pub async fn await_acknowledgement(&self) {
         let mut viewed = self.viewed_at.subscribe();
         let sequence = self.update(Queue::next_sequence);
         while !self.queue.read().is_acknowledged(sequence, |other| other.is_live) {

@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use tower::ServiceExt;
 
 use super::{PeerError, Peers};
-use crate::meta::endpoint::PeerEndpoint;
+use crate::registry::endpoint::PeerEndpoint;
 
 const PATH: &str = "/rpc";
 const METHOD_HEADER: &str = "rutile-method";

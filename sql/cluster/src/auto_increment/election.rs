@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::POLL_INTERVAL;
 use super::leader::Term;
-use crate::meta;
+use crate::records;
 
 pub(super) const LEADER_KEY: &[u8] = b"m/i";
 /// Duration of the lease. It is less than the minimum by which timestamps jump when PD restarts with the default
@@ -49,7 +49,7 @@ impl Leadership {
     ///
     /// Fails if the record is corrupt.
     pub fn decode(record: Option<&Bytes>) -> Result<Leadership> {
-        record.map_or(Ok(Leadership::default()), |record| meta::decode(LEADER_KEY, record))
+        record.map_or(Ok(Leadership::default()), |record| records::decode(LEADER_KEY, record))
     }
 
     /// Returns whether `candidate` should replace this leader, from which it has had no answer for `waited`.
@@ -255,7 +255,7 @@ pub(super) fn optimistic() -> TxnOptions {
 }
 
 async fn write(txn: &Transaction, record: Leadership) -> Result<bool> {
-    txn.put(LEADER_KEY, meta::encode(&record)?)?;
+    txn.put(LEADER_KEY, records::encode(&record)?)?;
     try_commit(txn).await
 }
 
@@ -264,7 +264,7 @@ async fn write(txn: &Transaction, record: Leadership) -> Result<bool> {
 /// # Errors
 ///
 /// Fails on any other storage error.
-pub(crate) async fn try_commit(txn: &Transaction) -> Result<bool> {
+pub async fn try_commit(txn: &Transaction) -> Result<bool> {
     match txn.commit().await {
         Ok(_) => Ok(true),
         Err(error) if error.is_retryable_transaction() => Ok(false),
