@@ -1,14 +1,16 @@
 //! Privilege checks against the combined privileges of an account and its active roles.
 
-use super::GlobalPrivilege as Global;
 use std::collections::BTreeSet;
 
-use super::account::{Account, AccountName, Grants, TableGrant, names_equal};
-use super::account_set::AccountSet;
-use super::pattern;
-use super::privileges::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::NameCase;
+use rutile_parser::ast::ProgramKind;
+
+use super::account::{Account, Grants, TableGrant};
+use super::account_set::AccountSet;
+use super::privileges::Privileges;
+use super::{GlobalPrivilege as Global, pattern};
+use crate::names::{AccountName, names_equal};
 
 /// The effective privileges of an account with its active roles.
 #[derive(Debug, Clone)]
@@ -355,6 +357,62 @@ impl SecurityContext {
             user: self.account.user.clone(),
             host: self.account.host.clone(),
             db: database.to_owned(),
+        }
+    }
+
+    /// Returns the privileges that apply to a procedure or function.
+    pub fn on_routine(&self, kind: ProgramKind, database: &str, name: &str) -> Privileges {
+        let grant =
+            self.grants.routines.iter().find(|grant| grant.is_on(self.name_case, kind, database, name));
+        grant.map_or(Privileges::NONE, |grant| grant.privileges).or(self.on_database(database))
+    }
+
+    /// Checks that the privileges are granted on a procedure or function.
+    ///
+    /// # Errors
+    ///
+    /// Returns `RoutineAccessDenied` (1370) otherwise.
+    pub fn check_routine(
+        &self,
+        required: Privileges,
+        kind: ProgramKind,
+        database: &str,
+        name: &str,
+    ) -> Result<()> {
+        if self.has_global(required) {
+            return Ok(());
+        }
+        let missing = required.without(self.on_routine(kind, database, name));
+        if missing.is_none() {
+            return Ok(());
+        }
+        // The message names one privilege, and GRANT only if no other is missing.
+        let privilege = missing.without(Privileges::GRANT).names().next().unwrap_or("GRANT");
+        Err(Error::RoutineAccessDenied {
+            privilege: privilege.to_lowercase().into(),
+            user: self.account.user.as_str().into(),
+            host: self.account.host.as_str().into(),
+            routine: format!("{database}.{name}"),
+        })
+    }
+}
+
+impl AccountSet {
+    /// Returns the privileges of an account that is not logged in, with its default roles.
+    pub fn security_context(&self, name: &AccountName) -> SecurityContext {
+        let roles = self.get(name).map(|account| account.default_roles.clone()).unwrap_or_default();
+        SecurityContext::new(self, name, &roles, &name.host)
+    }
+
+    /// Grants EXECUTE and ALTER ROUTINE on a new routine to the account that created it, unless the
+    /// account already has them.
+    pub fn grant_to_creator(&mut self, account: &AccountName, kind: ProgramKind, database: &str, name: &str) {
+        let held = self.security_context(account).on_routine(kind, database, name);
+        let case = self.name_case();
+        if !held.has(Privileges::ROUTINE_LEVEL)
+            && let Some(creator) = self.get_mut(account)
+        {
+            creator.grants.routine_mut(case, kind, database, name).add(Privileges::ROUTINE_LEVEL, account);
         }
     }
 }

@@ -1,45 +1,18 @@
 //! An account: its name, credentials and grants.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
+use rutile_error::{Error, Result};
+use rutile_parser::NameCase;
+use rutile_parser::ast::ProgramKind;
 use serde::{Deserialize, Serialize};
 
 use super::dynamic::DYNAMIC;
+use super::names::{AccountName, names_equal};
 use super::options::AccountOptions;
 use super::privileges::Privileges;
 use super::restrictions::Restrictions;
 use super::routine::RoutineGrant;
-use rutile_error::{Error, Result};
-use rutile_parser::NameCase;
-use rutile_parser::ast::quote_name;
-
-/// The `'user'@'host'` name of an account or role. Names sort as in `mysql.user`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct AccountName {
-    /// The lowercase host pattern. `%` matches any number of characters and `_` matches one.
-    pub host: String,
-    /// The user name; empty for the anonymous user.
-    pub user: String,
-}
-
-impl AccountName {
-    /// Creates a name, converting the host to lowercase.
-    pub fn new(user: impl Into<String>, host: impl Into<String>) -> AccountName {
-        AccountName { user: user.into(), host: host.into().to_lowercase() }
-    }
-
-    /// `` `user`@`host` ``
-    pub fn quoted(&self) -> String {
-        format!("{}@{}", quote_name(&self.user), quote_name(&self.host))
-    }
-}
-
-impl fmt::Display for AccountName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "'{}'@'{}'", self.user, self.host)
-    }
-}
 
 /// An authentication plugin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,10 +59,10 @@ pub struct Account {
     /// The authentication plugin.
     pub plugin: AuthPlugin,
     /// The password hash; empty if there is no password.
-    #[serde(with = "hex_bytes")]
+    #[serde(with = "crate::hex_bytes")]
     pub auth: Vec<u8>,
     /// The secondary password hash (RETAIN CURRENT PASSWORD).
-    #[serde(default, with = "hex_bytes")]
+    #[serde(default, with = "crate::hex_bytes")]
     pub old_auth: Vec<u8>,
     /// Whether the account is locked against logins.
     #[serde(default)]
@@ -185,18 +158,13 @@ impl TableGrant {
     }
 }
 
-/// Compares column or routine names, which always ignore case.
-pub(super) fn names_equal(a: &str, b: &str) -> bool {
-    NameCase::Insensitive.equal(a, b)
-}
-
 /// Serializes a map keyed by account names as a list, because JSON keys must be strings.
 mod names {
     use std::collections::BTreeMap;
 
     use serde::{Deserialize, Deserializer, Serializer};
 
-    use super::AccountName;
+    use crate::names::AccountName;
 
     /// Writes the map as a sequence of pairs.
     ///
@@ -219,28 +187,6 @@ mod names {
         deserializer: D,
     ) -> Result<BTreeMap<AccountName, bool>, D::Error> {
         Ok(Vec::deserialize(deserializer)?.into_iter().collect())
-    }
-}
-
-pub(super) mod hex_bytes {
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
-
-    /// Writes the bytes as a hexadecimal string.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the serializer does.
-    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&hex::encode(bytes))
-    }
-
-    /// Reads the bytes from a hexadecimal string.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the input is not a hexadecimal string.
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-        hex::decode(String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 
@@ -302,6 +248,84 @@ impl Grants {
             grant.columns.retain(|_, privileges| !privileges.is_none());
         }
         self.tables.retain(|grant| !grant.privileges.is_none() || !grant.columns.is_empty());
+    }
+
+    /// Returns the privileges that are granted on exactly this database name.
+    pub(super) fn on_database_name(&self, case: NameCase, database: &str) -> Privileges {
+        let entry = self.databases.iter().find(|(name, _)| case.same_database(name, database));
+        entry.map_or(Privileges::NONE, |(_, privileges)| *privileges)
+    }
+
+    /// Adds global privileges from a source that has `restrictions`. These pass on, except where the privileges are
+    /// already held.
+    pub fn grant_global(&mut self, case: NameCase, privileges: Privileges, restrictions: &Restrictions) {
+        self.restrictions.lift(|database| privileges.without(restrictions.on(case, database)));
+        for (database, withheld) in restrictions.iter() {
+            let held = self.global.or(self.on_database_name(case, database));
+            self.restrictions.add(case, database, withheld.and(privileges).without(held));
+        }
+        self.global = self.global.or(privileges);
+    }
+
+    /// Removes global privileges with their restrictions.
+    pub fn revoke_global(&mut self, privileges: Privileges) {
+        self.global = self.global.without(privileges);
+        self.restrictions.lift(|_| privileges);
+    }
+
+    /// Adds privileges on a database. For one that is withheld there, it only lifts the restriction.
+    pub fn grant_on_database(&mut self, case: NameCase, database: &str, privileges: Privileges) {
+        let added = privileges.without(self.restrictions.on(case, database));
+        self.restrictions
+            .lift(|name| if case.same_database(name, database) { privileges } else { Privileges::NONE });
+        if !added.is_none() {
+            let current = self.database_mut(case, database);
+            *current = current.or(added);
+        }
+    }
+
+    /// Revokes privileges on a database while `partial_revokes` is on. One that is granted on the database is removed, and
+    /// one that is only granted globally becomes restricted. Returns `None` if one is not granted at all, unless the statement
+    /// says ALL and something is granted on the database.
+    pub fn revoke_partially(
+        &mut self,
+        case: NameCase,
+        database: &str,
+        privileges: Privileges,
+        is_all: bool,
+    ) -> Option<()> {
+        let held = self.on_database_name(case, database);
+        let is_granted = held.or(self.global).has(privileges) || is_all && !held.is_none();
+        if !is_granted {
+            return None;
+        }
+        self.restrictions.add(case, database, privileges.and(self.global).without(held));
+        *self.database_mut(case, database) = held.without(privileges);
+        self.remove_empty();
+        Some(())
+    }
+
+    /// Returns the grant of a routine for modification, adding an entry if necessary.
+    pub fn routine_mut(
+        &mut self,
+        case: NameCase,
+        kind: ProgramKind,
+        database: &str,
+        name: &str,
+    ) -> &mut RoutineGrant {
+        let position = self.routines.iter().position(|grant| grant.is_on(case, kind, database, name));
+        let position = position.unwrap_or_else(|| {
+            self.routines.push(RoutineGrant {
+                kind,
+                database: case.stored(database),
+                name: name.to_owned(),
+                privileges: Privileges::NONE,
+                grantor: String::new(),
+                at_ms: 0,
+            });
+            self.routines.len() - 1
+        });
+        &mut self.routines[position]
     }
 }
 

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync;
 use rutile_parser::NameCase;
+use rutile_parser::ast::ProgramKind;
 
-use super::access::SecurityContext;
-use super::account::{Account, AccountName};
+use super::account::Account;
 use super::pattern;
 use super::privileges::Privileges;
+use crate::names::AccountName;
 
 /// All accounts as of one schema version. A clone shares them, so the cost of a change does not grow with their number.
 #[derive(Debug, Clone)]
@@ -181,12 +182,6 @@ impl AccountSet {
         definer.filter(|account| account.name.user == name.user)
     }
 
-    /// Returns the privileges of an account that is not logged in, with its default roles.
-    pub fn security_context(&self, name: &AccountName) -> SecurityContext {
-        let roles = self.get(name).map(|account| account.default_roles.clone()).unwrap_or_default();
-        SecurityContext::new(self, name, &roles, &name.host)
-    }
-
     /// Returns whether an account may log in from this host. An account that has no password and could grant
     /// itself all privileges is restricted to localhost.
     pub fn allows_login_from(&self, account: &Account, host: &str) -> bool {
@@ -225,6 +220,15 @@ impl AccountSet {
     pub fn mark_stored(&mut self, version: i64) {
         (self.version, self.stored) = (version, true);
         self.modified.clear();
+    }
+
+    /// Revokes the privileges on a dropped routine from all accounts.
+    pub fn revoke_on_routine(&mut self, kind: ProgramKind, database: &str, name: &str) {
+        let case = self.name_case();
+        self.update(
+            |account| account.grants.routines.iter().any(|grant| grant.is_on(case, kind, database, name)),
+            |account| account.grants.routines.retain(|grant| !grant.is_on(case, kind, database, name)),
+        );
     }
 }
 

@@ -10,6 +10,8 @@ mod account;
 mod account_set;
 mod dynamic;
 mod effects;
+mod hex_bytes;
+mod names;
 mod options;
 pub mod password;
 mod past;
@@ -18,12 +20,15 @@ mod privileges;
 mod restrictions;
 mod routine;
 mod show;
+#[cfg(test)]
+mod tests;
 
 pub use self::options::{AccountOptions, PastPassword, Tls};
 pub use access::SecurityContext;
-pub use account::{Account, AccountName, AuthPlugin, Grants, TableGrant};
+pub use account::{Account, AuthPlugin, Grants, TableGrant};
 pub use account_set::{AccountSet, host_matches};
 pub use dynamic::{DYNAMIC, dynamic};
+pub use names::AccountName;
 pub use privileges::{GlobalPrivilege, Privileges};
 pub use restrictions::Restrictions;
 pub use routine::RoutineGrant;

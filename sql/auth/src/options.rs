@@ -54,7 +54,7 @@ impl Tls {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastPassword {
     /// The password hash.
-    #[serde(with = "super::account::hex_bytes")]
+    #[serde(with = "crate::hex_bytes")]
     pub auth: Vec<u8>,
     /// When the password was set, in milliseconds since the Unix epoch.
     pub at_ms: i64,

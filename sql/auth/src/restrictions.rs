@@ -10,7 +10,6 @@ use rutile_parser::NameCase;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::account::Grants;
 use super::privileges::Privileges;
 
 /// The privileges that can be restricted.
@@ -58,7 +57,7 @@ impl Restrictions {
         renamed
     }
 
-    fn add(&mut self, case: NameCase, database: &str, privileges: Privileges) {
+    pub(super) fn add(&mut self, case: NameCase, database: &str, privileges: Privileges) {
         if !privileges.is_none() {
             let existing = self.0.keys().find(|name| case.same_database(name, database)).cloned();
             let withheld = self.0.entry(existing.unwrap_or_else(|| case.stored(database))).or_default();
@@ -67,7 +66,7 @@ impl Restrictions {
     }
 
     /// Stops withholding the privileges that `lifted` returns for each database.
-    fn lift(&mut self, lifted: impl Fn(&str) -> Privileges) {
+    pub(super) fn lift(&mut self, lifted: impl Fn(&str) -> Privileges) {
         self.0.retain(|database, withheld| {
             *withheld = withheld.without(lifted(database));
             !withheld.is_none()
@@ -95,137 +94,5 @@ impl Restrictions {
             }
         }
         Some(restrictions)
-    }
-}
-
-impl Grants {
-    /// Returns the privileges that are granted on exactly this database name.
-    pub(super) fn on_database_name(&self, case: NameCase, database: &str) -> Privileges {
-        let entry = self.databases.iter().find(|(name, _)| case.same_database(name, database));
-        entry.map_or(Privileges::NONE, |(_, privileges)| *privileges)
-    }
-
-    /// Adds global privileges from a source that has `restrictions`. These pass on, except where the privileges are
-    /// already held.
-    pub fn grant_global(&mut self, case: NameCase, privileges: Privileges, restrictions: &Restrictions) {
-        self.restrictions.lift(|database| privileges.without(restrictions.on(case, database)));
-        for (database, withheld) in restrictions.iter() {
-            let held = self.global.or(self.on_database_name(case, database));
-            self.restrictions.add(case, database, withheld.and(privileges).without(held));
-        }
-        self.global = self.global.or(privileges);
-    }
-
-    /// Removes global privileges with their restrictions.
-    pub fn revoke_global(&mut self, privileges: Privileges) {
-        self.global = self.global.without(privileges);
-        self.restrictions.lift(|_| privileges);
-    }
-
-    /// Adds privileges on a database. For one that is withheld there, it only lifts the restriction.
-    pub fn grant_on_database(&mut self, case: NameCase, database: &str, privileges: Privileges) {
-        let added = privileges.without(self.restrictions.on(case, database));
-        self.restrictions
-            .lift(|name| if case.same_database(name, database) { privileges } else { Privileges::NONE });
-        if !added.is_none() {
-            let current = self.database_mut(case, database);
-            *current = current.or(added);
-        }
-    }
-
-    /// Revokes privileges on a database while `partial_revokes` is on. One that is granted on the database is removed, and
-    /// one that is only granted globally becomes restricted. Returns `None` if one is not granted at all, unless the statement
-    /// says ALL and something is granted on the database.
-    pub fn revoke_partially(
-        &mut self,
-        case: NameCase,
-        database: &str,
-        privileges: Privileges,
-        is_all: bool,
-    ) -> Option<()> {
-        let held = self.on_database_name(case, database);
-        let is_granted = held.or(self.global).has(privileges) || is_all && !held.is_none();
-        if !is_granted {
-            return None;
-        }
-        self.restrictions.add(case, database, privileges.and(self.global).without(held));
-        *self.database_mut(case, database) = held.without(privileges);
-        self.remove_empty();
-        Some(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::{Account, AccountName, AccountSet};
-
-    const CASE: NameCase = NameCase::Sensitive;
-
-    /// Returns global SELECT and INSERT, without SELECT on these databases.
-    fn restricted(databases: &[&str]) -> Grants {
-        let mut grants = Grants { global: Privileges::SELECT.or(Privileges::INSERT), ..Grants::default() };
-        for database in databases {
-            grants.revoke_partially(CASE, database, Privileges::SELECT, false).unwrap();
-        }
-        grants
-    }
-
-    #[test]
-    fn merged_grants_withhold_only_what_all_sources_withhold() {
-        let mut grants = Grants::default();
-        grants.grant_on_database(CASE, "c", Privileges::SELECT);
-        grants.add(CASE, &restricted(&["a", "b", "c"]));
-        assert_eq!(grants.restrictions, restricted(&["a", "b"]).restrictions);
-        grants.add(CASE, &restricted(&["b", "d"]));
-        assert_eq!(grants.restrictions, restricted(&["b"]).restrictions);
-        grants.grant_global(CASE, Privileges::INSERT, &Restrictions::default());
-        assert_eq!(grants.restrictions.on(CASE, "b"), Privileges::SELECT);
-        grants.add(CASE, &restricted(&[]));
-        assert!(grants.restrictions.is_empty());
-    }
-
-    #[test]
-    fn restrictions_follow_lower_case_table_names() {
-        let select = Privileges::SELECT;
-        let insert = Privileges::INSERT;
-        for case in [NameCase::Sensitive, NameCase::Lowercase, NameCase::Insensitive] {
-            let is_sensitive = case == NameCase::Sensitive;
-            let mut account = Account::new(AccountName::new("app", "%"));
-            account.grants.global = select;
-            account.grants.revoke_partially(case, "Hr", select, false).unwrap();
-            account.grants.grant_on_database(case, "Shop", insert);
-            let restrictions = account.grants.restrictions.clone();
-            let stored = if case == NameCase::Lowercase { "hr" } else { "Hr" };
-            assert_eq!(restrictions.iter().collect::<Vec<_>>(), [(stored, select)]);
-            let dumped = json!([{ "Database": "Hr", "Privileges": ["SELECT"] }]);
-            assert_eq!(Restrictions::from_json(case, &dumped, select).as_ref(), Some(&restrictions));
-
-            let mut accounts = Arc::new(AccountSet::new(1, vec![account.clone()]).with_name_case(case));
-            AccountSet::set_variables(&mut accounts, true, None);
-            let access = accounts.security_context(&account.name);
-            assert!(!access.on_database("Hr").has(select) && access.on_database("Shop").has(insert));
-            assert_eq!(access.on_database("HR").has(select), is_sensitive, "{case}");
-            assert_eq!(access.on_database("SHOP").has(insert), !is_sensitive, "{case}");
-
-            // Where `hr` is another database, its restriction does not stand in for that of `Hr`, nor does its grant lift it.
-            assert_eq!(
-                restrictions.are_kept_by(case, &restricted(&["hr"]).restrictions, select),
-                !is_sensitive
-            );
-            account.grants.grant_on_database(case, "hr", select);
-            assert_eq!(account.grants.restrictions.is_empty(), !is_sensitive, "{case}");
-        }
-    }
-
-    #[test]
-    fn user_attribute_round_trips_or_is_refused() {
-        let grants = restricted(&["a", "b%"]);
-        let read = |value: Value| Restrictions::from_json(CASE, &value, grants.global);
-        assert_eq!(read(grants.restrictions.to_json()).as_ref(), Some(&grants.restrictions));
-        assert_eq!(read(json!([{ "Database": "a", "Privileges": ["NOPE"] }])), None);
-        assert_eq!(read(json!([{ "Privileges": ["SELECT"] }])), None);
     }
 }

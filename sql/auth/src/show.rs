@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use rutile_parser::ast::quote_name;
 
-use super::account::{Account, AccountName, Grants, TableGrant};
+use super::account::{Account, Grants, TableGrant};
 use super::account_set::AccountSet;
 use super::options::{AccountOptions, Tls};
 use super::pattern;
 use super::privileges::Privileges;
+use crate::names::AccountName;
 use rutile_parser::extension::Extension;
 
 /// Formats a privilege list: `ALL PRIVILEGES`, the individual names, or `USAGE`.

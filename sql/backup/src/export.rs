@@ -12,41 +12,39 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
-use rutile_client::{Client, KeyChange, Snapshot};
-use rutile_proto::export::{self, ExportedVersion, Writer};
-use rutile_proto::ids::Timestamp;
-use rutile_proto::key::KeyRange;
-use rutile_proto::kvrpcpb::ExportRequest;
-use rutile_proto::reserved::TABLES;
-use serde::{Deserialize, Serialize};
-
-use super::clock::save_history;
-use super::definitions::{self, BackupScope, CATALOG, SegmentPlan, span_range, table_spans};
-use super::incident::Incident;
-use super::last::LastBackup;
-use super::policy::StoragePolicy;
-use super::progress::{BackupProgress, until_killed};
-use super::schedule::Schedule;
-use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
-use super::storage::{BackupMetadata, BackupStorage};
-use super::{
-    BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, collected_error, format_utc,
-    is_lost, retention, task,
-};
 use rutile_catalog::Catalog;
 use rutile_catalog::change_cursor::ChangeCursor;
+use rutile_client::{Client, KeyChange, Snapshot};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::Priority;
 use rutile_executor::context::StatementContext;
 use rutile_parser::NameCase;
 use rutile_parser::ast::{Backup, BackupKind};
+use rutile_proto::export::{self, ExportedVersion, Writer};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
+use rutile_proto::kvrpcpb::ExportRequest;
+use rutile_proto::reserved::TABLES;
 use rutile_schema::model::{InfoSchema, TableId};
 use rutile_schema::table::row;
+use serde::{Deserialize, Serialize};
 
-pub const PENDING: &str = "pending";
-/// The directories of checkpoints.
-pub const NOTES: &str = "notes";
-pub const LOG_NOTES: &str = "log-notes";
+use super::clock::save_history;
+use super::definitions::{self, SegmentPlan, span_range, table_spans};
+use super::incident::Incident;
+use super::last::LastBackup;
+use super::policy::StoragePolicy;
+use super::progress::{BackupProgress, until_killed};
+use super::schedule::{KEEP_HOURS, Schedule};
+use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
+use super::storage::{BackupMetadata, BackupStorage, LOG_NOTES, NOTES, PENDING};
+use super::{
+    BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, collected_error, format_utc,
+    is_lost, retention, task,
+};
+use crate::scope::BackupScope;
+use crate::segment::CATALOG;
+
 /// Size at which a data file is closed.
 const FILE_BYTES: usize = 16 << 20;
 /// Age at which a data file is closed, which bounds the work lost in an interruption.
@@ -57,8 +55,6 @@ const CHANGES_BYTES: usize = 8 << 20;
 /// to catch up first, so the lag of the log is added, up to `FEED_TIMEOUT_MAX`.
 const FEED_TIMEOUT: Duration = Duration::from_secs(30);
 const FEED_TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// Default retention of MVCC versions for the next incremental backup; enough for daily backups.
-pub const KEEP_HOURS: u64 = 26;
 
 /// Executes BACKUP.
 ///

@@ -6,8 +6,6 @@ use rutile_error::Result;
 use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::task::BackupTask;
-
 const KEY: &[u8] = b"m/B";
 
 /// The newest state that a backup can restore.
@@ -19,18 +17,9 @@ pub struct LastBackup {
 }
 
 impl LastBackup {
-    /// Reads the most recent of the finished backups and those of tasks.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the records cannot be read.
-    pub async fn read(client: &Client) -> Result<Option<LastBackup>> {
-        let (finished, tasks) =
-            tokio::try_join!(records::scan_records::<LastBackup>(client, KEY), BackupTask::list(client))?;
-        Ok(finished
-            .into_iter()
-            .chain(tasks.iter().map(BackupTask::last_backup))
-            .max_by_key(|backup| backup.ts))
+    /// Reads the record, if there is one. It does not reflect the backup tasks that still exist.
+    pub(super) async fn read(client: &Client) -> Result<Vec<LastBackup>> {
+        records::scan_records(client, KEY).await
     }
 
     /// Records a finished backup, unless a later one is known. A failure does not fail the backup.

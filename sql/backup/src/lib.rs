@@ -24,6 +24,7 @@ mod restore;
 mod retention;
 mod runner;
 mod schedule;
+mod scope;
 mod segment;
 mod storage;
 mod target;

@@ -19,7 +19,7 @@ use rutile_proto::pdpb::ClockHistory;
 use serde::{Deserialize, Serialize};
 
 use super::clock::{describe_unclear_time, load_history};
-use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
+use super::definitions::{self, span_range, table_spans};
 use super::incident::Incident;
 use super::policy::StoragePolicy;
 use super::progress::{BackupProgress, until_killed};
@@ -28,6 +28,8 @@ use super::segment::{BackupBlock, KvChecksum, Segment, layers};
 use super::storage::BackupStorage;
 use super::target::{Renaming, RestoreTarget};
 use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc_ms};
+use crate::scope::BackupScope;
+use crate::segment::CATALOG;
 use rutile_catalog::{Catalog, meta};
 use rutile_cluster::auto_increment::sequence::{self, Sequence};
 use rutile_cluster::records;

@@ -18,10 +18,10 @@ use rutile_proto::ids::Timestamp;
 use tokio::sync::oneshot;
 
 use super::ServiceSafePoint;
-use super::export::{LOG_NOTES, NOTES, PENDING};
 use super::segment::Segment;
 use super::storage::BackupStorage;
 use super::task::BackupTask;
+use crate::storage::{LOG_NOTES, NOTES, PENDING};
 
 const READERS: &str = "readers";
 const READER_RENEWAL: Duration = Duration::from_secs(60);

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::backup_error;
 use super::segment::Segment;
 
+/// Default retention of MVCC versions for the next incremental backup; enough for daily backups.
+pub const KEEP_HOURS: u64 = 26;
+
 const DAY_S: u64 = 86_400;
 const PERIOD_S_MAX: u64 = 36_500 * DAY_S;
 /// The interval between full backups that a retention period implies, unless the period is shorter.

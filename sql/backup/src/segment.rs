@@ -19,11 +19,13 @@ use rutile_proto::export::{self, ExportedVersion};
 use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::definitions::CATALOG;
 use super::storage::BackupStorage;
 use super::{backup_error, format_utc};
 use rutile_error::Result;
 use rutile_executor::bulk::Priority;
+
+/// The span ID of the catalog.
+pub const CATALOG: &str = "6d";
 
 /// Number of manifests read concurrently.
 const READ_AHEAD: usize = 16;

@@ -20,11 +20,16 @@ use url::Url;
 
 use super::backup_error;
 use super::bucket::{self, INVALID_LOCATION};
-use super::definitions::BackupScope;
 use super::policy::StoragePolicy;
+use crate::scope::BackupScope;
 use rutile_error::Result;
 use rutile_executor::bulk::Priority;
 use rutile_parser::NameCase;
+
+pub const PENDING: &str = "pending";
+/// The directories of checkpoints.
+pub const NOTES: &str = "notes";
+pub const LOG_NOTES: &str = "log-notes";
 
 const METADATA_FILE: &str = "rutile-backup.json";
 /// Maximum length of a location URL. `object_store` panics if a request URL exceeds 64 KiB.

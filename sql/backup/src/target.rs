@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::definitions::BackupScope;
+use crate::scope::BackupScope;
 use rutile_auth::AccountSet;
 use rutile_catalog::service::IdAllocator;
 use rutile_ddl::redirect::{self, Redirection};

@@ -10,8 +10,6 @@ use rutile_parser::ast::Backup;
 use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::definitions::BackupScope;
-use super::export::{KEEP_HOURS, PENDING};
 use super::incident::Incident;
 use super::last::LastBackup;
 use super::progress::BackupProgress;
@@ -19,6 +17,9 @@ use super::schedule::Schedule;
 use super::segment::Segment;
 use super::storage::BackupStorage;
 use super::{RESUME_TTL_S, ServiceSafePoint};
+use crate::schedule::KEEP_HOURS;
+use crate::scope::BackupScope;
+use crate::storage::PENDING;
 
 const PREFIX: &[u8] = rutile_proto::reserved::LOG_BACKUPS;
 
@@ -323,4 +324,15 @@ pub async fn stop(client: &Client, url: &str) -> Result<bool> {
         ServiceSafePoint::new(client, purpose, &location).release().await?;
     }
     Ok(stopped.is_some())
+}
+
+/// Returns the cluster's most recent backup, among the finished backups and the backups of existing tasks.
+///
+/// # Errors
+///
+/// Fails if the records cannot be read.
+pub async fn last_backup(client: &Client) -> Result<Option<LastBackup>> {
+    let (finished, tasks) = tokio::try_join!(LastBackup::read(client), BackupTask::list(client))?;
+    let backups = finished.into_iter().chain(tasks.iter().map(BackupTask::last_backup));
+    Ok(backups.max_by_key(|backup| backup.ts))
 }

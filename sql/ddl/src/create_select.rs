@@ -23,7 +23,8 @@ use rutile_schema::model::{
 
 use super::definition::foreign_key::{self, ForeignKeyContext};
 use super::definition::{create_table, partition};
-use super::{database_name, job, logging, temporary, writable_database};
+use super::{job, logging, temporary};
+use crate::lookup::{database_name, writable_database};
 
 /// A table that is being filled.
 pub struct PendingTable {

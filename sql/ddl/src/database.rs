@@ -11,7 +11,8 @@ use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId};
 use rutile_schema::types;
 
 use super::definition::{create_table, foreign_key};
-use super::{access_denied, job, program, writable_database};
+use super::{job, program};
+use crate::lookup::{access_denied, writable_database};
 
 fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
     // The session has checked that the cluster is encrypted if the option asks for that.

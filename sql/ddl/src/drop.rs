@@ -11,7 +11,8 @@ use rutile_parser::ast::{DropTable, ObjectName};
 use rutile_schema::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 
 use super::definition::foreign_key;
-use super::{ResolvedTable, access_denied, database_name, find_table, job, locks, mysql_tables, temporary};
+use super::{job, locks, mysql_tables, temporary};
+use crate::lookup::{ResolvedTable, access_denied, database_name, find_table};
 
 /// Executes DROP TABLE atomically: if any table is missing, none is dropped.
 ///

@@ -16,8 +16,9 @@ use rutile_schema::model::event::{EventInfo, Schedule};
 use rutile_schema::model::program::ProgramDetail;
 use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, ProgramKey, StoredProgram};
 
+use super::logging;
 use super::program::{check_may_change, check_name, check_variable_types, new_program};
-use super::{database_name, logging, writable_database};
+use crate::lookup::{database_name, writable_database};
 
 /// The largest interval, counted in the smallest field of its unit.
 const QUANTITY_MAX: i128 = 1_000_000_000;

@@ -6,6 +6,7 @@
 
 pub mod account_name;
 mod alter;
+mod alter_statement;
 pub mod backfill;
 pub mod copy;
 pub mod create_select;
@@ -14,8 +15,10 @@ pub mod definition;
 mod drop;
 mod event;
 pub mod job;
+pub mod job_context;
 pub mod locks;
 pub mod logging;
+pub mod lookup;
 pub mod mysql_tables;
 pub mod program;
 mod rebuild;
@@ -36,19 +39,18 @@ pub use view::{definer as view_definer, refresh as refresh_views};
 
 use std::sync::Arc;
 
-use self::alter::columns;
-use self::definition::foreign_key::ForeignKeyContext;
-use self::definition::{check, create_table, foreign_key, partition, table_options, ttl};
 use futures::future::BoxFuture;
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::regions;
 use rutile_parser::ast::{CreateTable, ObjectName, ProgramKind, Statement};
-use rutile_schema::model::{DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
+use rutile_schema::model::{InfoSchema, TableInfo, TableKind};
 
-/// A table and its database.
-type ResolvedTable = (DatabaseId, Arc<TableInfo>);
+use self::alter::columns;
+use self::definition::foreign_key::ForeignKeyContext;
+use self::definition::{check, create_table, foreign_key, partition, table_options, ttl};
+use self::lookup::{database_name, find_table, writable_database};
 
 /// Executes a DDL statement.
 ///
@@ -77,9 +79,9 @@ pub fn execute<'a>(
             Statement::RecycleBin(statement) => recover::execute(statement, ctx, catalog).await,
             Statement::TruncateTable(name) => drop::truncate(name, ctx, catalog).await,
             Statement::RenameTable(pairs) => rename::rename_tables(pairs, ctx, catalog).await,
-            Statement::AlterTable(alter) => alter::execute(alter, ctx, catalog).await,
-            Statement::CreateIndex(create) => alter::create_index(create, ctx, catalog).await,
-            Statement::DropIndex(drop) => alter::drop_index(drop, ctx, catalog).await,
+            Statement::AlterTable(alter) => alter_statement::execute(alter, ctx, catalog).await,
+            Statement::CreateIndex(create) => alter_statement::create_index(create, ctx, catalog).await,
+            Statement::DropIndex(drop) => alter_statement::drop_index(drop, ctx, catalog).await,
             Statement::CreateView(create) => view::create(create, ctx, catalog).await,
             Statement::DropView(drop) => view::drop(drop, ctx, catalog).await,
             Statement::SpatialSystem(statement) => spatial_system::execute(statement, ctx, catalog).await,
@@ -209,37 +211,4 @@ fn table_like(
     (table.auto_increment, table.auto_increment_epoch) = (0, 0);
     table.create_time_ms = rutile_catalog::service::now_ms();
     Ok(table)
-}
-
-/// Returns the database of a name: its qualifier or the current database.
-fn database_name(name: &ObjectName, ctx: &StatementContext) -> Result<String> {
-    ctx.database_of(name).map(str::to_owned)
-}
-
-/// Looks up a database in which tables may be created.
-fn writable_database<'a>(
-    schema: &'a InfoSchema,
-    name: &str,
-    ctx: &StatementContext,
-) -> Result<&'a DatabaseEntry> {
-    let entry = schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() })?;
-    if entry.info.id.0 < 0 {
-        return Err(access_denied(&entry.info.name, ctx));
-    }
-    Ok(entry)
-}
-
-/// Returns the error for an attempt to change a system database.
-fn access_denied(database: &str, ctx: &StatementContext) -> Error {
-    ctx.environment.security_context().denied_database(database)
-}
-
-/// Looks up a table that must exist.
-fn find_table<'a>(schema: &'a InfoSchema, database: &str, table: &str) -> Result<&'a Arc<TableInfo>> {
-    if schema.database(database).is_none() {
-        return Err(Error::BadDb { db: database.into() });
-    }
-    schema
-        .table(database, table)
-        .ok_or_else(|| Error::NoSuchTable { db: database.into(), table: table.into() })
 }

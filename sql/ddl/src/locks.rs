@@ -17,7 +17,8 @@ use rutile_schema::model::lock::{LockKey, LockMode, LockRequest};
 use rutile_schema::model::{ColumnInfo, InfoSchema, TableInfo, TableKind};
 use tokio::time::{Instant, timeout_at};
 
-use super::{mysql_tables, trigger};
+use super::mysql_tables;
+use crate::lookup;
 
 /// Locks that are requested together, in this order.
 pub struct Batch {
@@ -246,7 +247,7 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
         S::DropProgram { kind: ProgramKind::Trigger, name, .. } => {
             if let Some((database, name)) = qualify(name) {
                 locks.database(&database, IntentionExclusive);
-                trigger::table_of(schema, &database, &name)
+                lookup::table_of_trigger(schema, &database, &name)
                     .inspect(|table| locks.change_triggers(&database, &table.name));
             }
         }

@@ -14,7 +14,8 @@ use rutile_schema::model::program::{ParameterInfo, ProgramDetail, RoutineInfo};
 use rutile_schema::model::{CatalogChange, DatabaseInfo, InfoSchema, ProgramKey, StoredProgram};
 use rutile_schema::types;
 
-use super::{database_name, job, view, writable_database};
+use super::{job, view};
+use crate::lookup::{database_name, writable_database};
 
 const NAME_CHARS_MAX: usize = 64;
 const COMMENT_CHARS_MAX: usize = 65_535;

@@ -24,7 +24,8 @@ use rutile_schema::model::{
 use super::alter::columns;
 use super::definition::create_table;
 use super::redirect::{self, Redirection};
-use super::{copy, database, database_name, job, locks, logging, trigger, writable_database};
+use super::{copy, database, job, locks, logging, trigger};
+use crate::lookup::{database_name, writable_database};
 
 /// Returns the entries that the account can see, newest first, and the bounds of the bin. Entries beyond the bounds are
 /// left out, although only the next round of garbage collection removes them.

@@ -6,11 +6,12 @@ use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::ObjectName;
-use rutile_schema::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
+use rutile_schema::model::{CatalogChange, InfoSchema, TableInfo, TableKind};
 
 use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{check, create_table, foreign_key, ttl};
-use super::{access_denied, database_name, find_table, job, writable_database};
+use super::job;
+use crate::lookup::{access_denied, database_name, find_table, writable_database};
 
 /// Executes RENAME TABLE atomically. Renames apply in order, so two tables can be swapped through a third
 /// name.
@@ -89,9 +90,4 @@ pub fn rename(
     }
     changes.push(CatalogChange::PutTable(target.info.id, Arc::new(renamed)));
     Ok(changes)
-}
-
-/// Returns whether a table other than `table` has this name.
-pub fn name_exists(schema: &InfoSchema, database: &str, name: &str, table: TableId) -> bool {
-    schema.table(database, name).is_some_and(|other| other.id != table)
 }

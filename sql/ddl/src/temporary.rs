@@ -15,9 +15,10 @@ use rutile_schema::model::{ColumnInfo, TableId, TableInfo};
 use super::alter::{algorithm, auto_increment, columns};
 use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{create_table, index_kind, partition};
-use super::job::progress::ProgressTracker;
 use super::rebuild::Copier;
-use super::{alter, database_name, mysql_tables, rebuild, table_like, writable_database};
+use super::{alter, mysql_tables, rebuild, table_like};
+use crate::job_context::progress::ProgressTracker;
+use crate::lookup::{database_name, writable_database};
 
 /// Returns the session's temporary table with this name.
 ///

@@ -8,46 +8,18 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTrigger, ObjectName, VariableKind};
 use rutile_schema::model::program::{ProgramDetail, TriggerInfo};
-use rutile_schema::model::{
-    CatalogChange, DatabaseId, InfoSchema, NameHash, StoredProgram, TableInfo, TableKey, TableKind,
-    collated_name,
-};
+use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, StoredProgram, TableInfo, TableKind};
 
-use super::{database_name, find_table, job, program};
+use super::{job, program};
+use crate::lookup::{
+    database_name, find_table, table_of_trigger, table_with_conflicting_trigger, trigger_has_name,
+};
 
 /// A table with the triggers that it is to have.
 struct TriggerChange {
     database: DatabaseId,
     table: Arc<TableInfo>,
     triggers: Vec<Arc<StoredProgram>>,
-}
-
-fn has_name(trigger: &StoredProgram, name: &str) -> bool {
-    trigger.name.to_lowercase() == name.to_lowercase()
-}
-
-/// Returns the table of the trigger with this name. Names are unique within a database.
-pub fn table_of<'a>(schema: &'a InfoSchema, database: &str, name: &str) -> Option<&'a Arc<TableInfo>> {
-    find_table_by_trigger(schema, database, name, |trigger| has_name(trigger, name))
-}
-
-/// Returns the table of a trigger whose name MySQL [cannot tell](collated_name) from `name`.
-fn table_with_conflict<'a>(schema: &'a InfoSchema, database: &str, name: &str) -> Option<&'a Arc<TableInfo>> {
-    let collated = collated_name(name);
-    find_table_by_trigger(schema, database, name, |trigger| collated_name(&trigger.name) == collated)
-}
-
-/// Searches the tables that may have a trigger with this collated name for one with a trigger that `matches`.
-fn find_table_by_trigger<'a>(
-    schema: &'a InfoSchema,
-    database: &str,
-    name: &str,
-    matches: impl Fn(&StoredProgram) -> bool,
-) -> Option<&'a Arc<TableInfo>> {
-    let id = schema.database(database)?.info.id;
-    let candidates = schema.tables_with(TableKey::Trigger(NameHash::of_collated(database, name)));
-    let mut tables = candidates.filter(|(info, _)| info.id == id).map(|(_, table)| table);
-    tables.find(|table| table.triggers.iter().any(|trigger| matches(trigger)))
 }
 
 /// Executes CREATE TRIGGER.
@@ -108,7 +80,7 @@ fn with_trigger(
     schema: &InfoSchema,
 ) -> Result<TriggerChange> {
     let table = base_table(schema, database, &create.table.name)?;
-    if let Some(owner) = table_with_conflict(schema, database, &trigger.name) {
+    if let Some(owner) = table_with_conflicting_trigger(schema, database, &trigger.name) {
         let db = database.to_owned();
         let name = trigger.name.clone();
         return Err(match (create.if_not_exists, owner.id == table.id) {
@@ -131,9 +103,9 @@ fn with_trigger(
     let position = match &create.order {
         None => triggers.len(),
         Some(order) => {
-            let other = triggers
-                .iter()
-                .position(|other| other.trigger() == trigger.trigger() && has_name(other, &order.other));
+            let other = triggers.iter().position(|other| {
+                other.trigger() == trigger.trigger() && trigger_has_name(other, &order.other)
+            });
             let other = other.ok_or_else(|| Error::ReferencedTriggerMissing { name: order.other.clone() })?;
             other + usize::from(order.follows)
         }
@@ -157,10 +129,10 @@ pub(super) async fn drop(
     let name = &name.name;
     let plan = |schema: &InfoSchema| -> Result<TriggerChange> {
         let id = database_id(schema, &database)?;
-        let table = table_of(schema, &database, name).ok_or(Error::TrgDoesNotExist)?;
+        let table = table_of_trigger(schema, &database, name).ok_or(Error::TrgDoesNotExist)?;
         ctx.environment.security_context().check_table(Privileges::TRIGGER, &database, &table.name)?;
         let mut triggers = table.triggers.clone();
-        for dropped in triggers.extract_if(.., |trigger| has_name(trigger, name)) {
+        for dropped in triggers.extract_if(.., |trigger| trigger_has_name(trigger, name)) {
             program::check_may_change(&dropped, ctx)?;
         }
         Ok(TriggerChange { database: id, table: Arc::clone(table), triggers })
@@ -194,7 +166,7 @@ async fn change(
 pub fn remove_duplicates(table: &mut TableInfo, database: &str, schema: &InfoSchema) -> Vec<Error> {
     let taken = table
         .triggers
-        .extract_if(.., |trigger| table_with_conflict(schema, database, &trigger.name).is_some());
+        .extract_if(.., |trigger| table_with_conflicting_trigger(schema, database, &trigger.name).is_some());
     taken
         .map(|trigger| Error::ProgramNotRestored {
             kind: "TRIGGER",

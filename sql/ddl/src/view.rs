@@ -28,7 +28,8 @@ use rutile_schema::model::{
 
 use super::definition::{create_table, expression};
 use super::drop::report_missing;
-use super::{access_denied, database_name, job, logging, writable_database};
+use super::{job, logging};
+use crate::lookup::{access_denied, database_name, writable_database};
 
 /// Returns whether this is a built-in view, which cannot be changed.
 fn is_system_view(view: &TableInfo) -> bool {

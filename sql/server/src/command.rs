@@ -6,25 +6,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
 use rutile_base::Reservation;
-use rutile_expr::types::{Charset, Datum};
-
-use super::codec::PayloadReader;
-use super::connection::{AfterCommand, ClientStatement, Conn, ConnectionError, ExchangeError};
-use super::handshake::{HandshakeResponse, decode_name};
-use super::login::change_user;
-use super::params::{Signature, decode_attributes, decode_execute, decode_long_data};
-use super::response::{write_column, write_end, write_eof, write_error, write_field_list_column, write_ok};
-use super::resultset::RowFormat;
 use rutile_engine::session::{OkInfo, StatementRequest};
 use rutile_error::{Error, Result};
+use rutile_expr::types::Datum;
 use rutile_monitor::status::Counter;
-use rutile_parser::ParseOptions;
-use rutile_parser::Parsed;
 use rutile_parser::ast::Statement;
 use rutile_parser::lexer::Lexer;
 use rutile_parser::text::charset::to_utf8;
 use rutile_parser::text::shape::Shape;
+use rutile_parser::{ParseOptions, Parsed};
 use rutile_planner::plan::{DerivedParam, OutputColumn};
+
+use super::codec::PayloadReader;
+use super::handshake::{HandshakeResponse, decode_name};
+use super::login::change_user;
+use super::params::{Signature, decode_attributes, decode_execute, decode_long_data};
+use super::response::{write_column, write_end, write_eof, write_field_list_column, write_ok};
+use super::resultset::RowFormat;
+use crate::connection_state::{AfterCommand, ClientStatement, Conn};
+use crate::error::{ConnectionError, ExchangeError};
 
 const COM_QUIT: u8 = 1;
 const COM_INIT_DB: u8 = 2;
@@ -169,12 +169,6 @@ impl Conn {
                 write_ok(&mut self.io, self.capabilities, 0, &ok);
             }
         }
-    }
-
-    /// Appends an ERR packet.
-    pub(super) fn error(&mut self, error: &Error) {
-        let charset = self.session.settings().results.map_or(Charset::Utf8mb4, |(charset, _)| charset);
-        write_error(&mut self.io, error, charset);
     }
 
     /// Converts statement text to UTF-8.

@@ -9,8 +9,12 @@ use std::time::Duration;
 use ahash::AHashMap;
 use bytes::Bytes;
 use futures::FutureExt;
-use mysql_common::constants::CapabilityFlags;
-use rutile_base::Reservation;
+use rutile_engine::instance::Counters;
+use rutile_engine::instance::drain::Phase;
+use rutile_engine::replica::Applier;
+use rutile_engine::session::Session;
+use rutile_error::Error;
+use rutile_error::panic::panic_error;
 use rutile_expr::types::Charset;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -19,110 +23,15 @@ use tokio_util::sync::CancellationToken;
 use super::Shared;
 use super::command::{COM_PING, is_validation};
 use super::compression::Algorithm;
+use super::connection_state::{AfterCommand, Conn};
+use super::error::{ConnectionError, ExchangeError};
 use super::input_memory::InputMemory;
-use super::login::{LOGIN_PAYLOAD_BYTES_MAX, connect_timeout, host_name, log_in, log_in_applier, reject};
-use super::packet::{PacketError, PacketIo, WaitLimits};
-use super::params::BoundTypes;
+use super::login::{connect_timeout, host_name, log_in, log_in_applier, reject};
+use super::packet::PacketIo;
 use super::response::write_ok;
-use rutile_engine::instance::Counters;
-use rutile_engine::instance::drain::Phase;
-use rutile_engine::replica::Applier;
-use rutile_engine::session::Session;
-use rutile_error::Error;
-use rutile_error::panic::panic_error;
-use rutile_executor::context::RowCursor;
-use rutile_planner::plan::SchemaRef;
-
-/// The protocol state of a prepared statement between commands.
-#[derive(Default)]
-pub(super) struct ClientStatement {
-    /// The most recently bound parameter types.
-    pub types: BoundTypes,
-    /// Values sent with COM_STMT_SEND_LONG_DATA, by parameter.
-    pub long_data: Vec<Option<Vec<u8>>>,
-    /// Memory reserved for those values.
-    pub long_data_reservation: Option<Reservation>,
-    /// An error from COM_STMT_SEND_LONG_DATA, reported by the next execution.
-    pub long_data_error: Option<Error>,
-    /// The open cursor, if any.
-    pub cursor: Option<Cursor>,
-}
-
-impl ClientStatement {
-    /// Discards the long data, and releases its memory.
-    pub fn clear_long_data(&mut self) {
-        self.long_data.fill(None);
-        self.long_data_reservation = None;
-    }
-}
-
-/// An open cursor. Its rows are materialized until they are fetched.
-pub(super) struct Cursor {
-    pub schema: SchemaRef,
-    pub rows: RowCursor,
-}
-
-/// An authenticated connection.
-pub(super) struct Conn {
-    pub shared: Arc<Shared>,
-    pub io: PacketIo,
-    pub session: Session,
-    pub capabilities: CapabilityFlags,
-    /// The client's address without the port.
-    pub host: String,
-    pub statements: AHashMap<u32, ClientStatement>,
-}
-
-/// Whether a connection continues after a command.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AfterCommand {
-    Continue,
-    Close,
-}
-
-/// The reason that a login or a binlog dump failed.
-pub enum ExchangeError {
-    /// An error to report to the client.
-    Sql(Error),
-    /// The client disconnected or timed out.
-    Disconnected,
-}
-
-impl From<Error> for ExchangeError {
-    fn from(error: Error) -> Self {
-        ExchangeError::Sql(error)
-    }
-}
-
-impl From<PacketError> for ExchangeError {
-    fn from(error: PacketError) -> Self {
-        match error {
-            PacketError::TooLarge { .. } => ExchangeError::Sql(Error::PacketTooLarge),
-            PacketError::OutOfMemory => ExchangeError::Sql(Error::MemoryQuotaExceeded),
-            PacketError::OutOfOrder { .. } => ExchangeError::Sql(Error::PacketsOutOfOrder),
-            PacketError::CorruptFrame => ExchangeError::Sql(Error::UncompressFailed),
-            PacketError::Io(_) | PacketError::TimedOut => ExchangeError::Disconnected,
-        }
-    }
-}
-
-impl From<std::io::Error> for ExchangeError {
-    fn from(_: std::io::Error) -> Self {
-        ExchangeError::Disconnected
-    }
-}
-
-/// The reason that the server closes a connection.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ConnectionError {
-    #[error(transparent)]
-    Packet(#[from] PacketError),
-    #[error(transparent)]
-    Io(#[from] std::io::Error),
-    /// A command panicked, so the session's state can no longer be trusted.
-    #[error("{0}")]
-    Panicked(Error),
-}
+use crate::error::PacketError;
+use crate::input_memory::LOGIN_PAYLOAD_BYTES_MAX;
+use crate::wait_limits::WaitLimits;
 
 /// Serves one client until the connection closes. `applier` is given for the private port of the replication
 /// job.
@@ -340,10 +249,5 @@ impl Conn {
             | ConnectionError::Io(_)
             | ConnectionError::Panicked(_) => {}
         }
-    }
-
-    pub(super) async fn send_final_error(&mut self, error: &Error) {
-        self.error(error);
-        let _ = self.io.flush().await;
     }
 }

@@ -14,9 +14,10 @@ use rutile_error::{Error, Result};
 use rutile_expr::types::gtid::GtidSet;
 
 use super::codec::PayloadReader;
-use super::connection::{Conn, ConnectionError, ExchangeError};
 use super::packet::PacketIo;
 use super::response::write_end;
+use crate::connection_state::Conn;
+use crate::error::{ConnectionError, ExchangeError};
 use rutile_binlog::service::{BinlogReader, EventBatch, FIRST_OFFSET};
 use rutile_engine::instance::replicas::ReplicaRegistration;
 use rutile_engine::session::replication::DumpSettings;

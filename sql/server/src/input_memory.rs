@@ -17,9 +17,11 @@ use rutile_engine::instance::input_window::InputWindow;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::login::LOGIN_PAYLOAD_BYTES_MAX;
-use super::packet::{PacketError, WaitLimits};
+use crate::error::PacketError;
+use crate::wait_limits::WaitLimits;
 
+/// Maximum payload size before authentication.
+pub const LOGIN_PAYLOAD_BYTES_MAX: usize = 128 << 10;
 /// Larger payloads are charged to the memory budget. Only a client that has logged in may send one.
 const UNCHARGED_BYTES_MAX: usize = LOGIN_PAYLOAD_BYTES_MAX;
 /// Interval at which a payload asks again for the memory that it was refused.

@@ -9,15 +9,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::FutureExt;
 use mysql_common::constants::CapabilityFlags;
-use tokio::sync::Semaphore;
-
-use super::auth::{NONCE_BYTES, decrypt_password, native_verify, random_nonce};
-use super::compression::Algorithm;
-use super::connection::ExchangeError;
-use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
-use super::packet::PacketIo;
-use super::response::write_error;
-use super::{Shared, proxy_protocol};
 use rutile_auth::password::verify;
 use rutile_auth::{Account, AccountName, AuthPlugin};
 use rutile_engine::instance::account_usage::ConnectionGuard;
@@ -31,9 +22,16 @@ use rutile_engine::variables::{lookup, value_in};
 use rutile_error::{Error, Result};
 use rutile_expr::types::Charset;
 use rutile_monitor::audit::Event;
+use tokio::sync::Semaphore;
 
-/// Maximum payload size before authentication.
-pub const LOGIN_PAYLOAD_BYTES_MAX: usize = 128 << 10;
+use super::auth::{NONCE_BYTES, decrypt_password, native_verify, random_nonce};
+use super::compression::Algorithm;
+use super::handshake::{HandshakeResponse, SERVER_CAPABILITIES, greeting};
+use super::packet::PacketIo;
+use super::response::write_error;
+use super::{Shared, proxy_protocol};
+use crate::error::ExchangeError;
+
 /// Number of queues for password checks, over which the sources are spread.
 const SOURCE_QUEUES: usize = 64;
 const DEFAULT_PLUGIN: &str = "caching_sha2_password";

@@ -21,8 +21,10 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::compression::{Algorithm, FRAME_DATA_BYTES_MAX, FRAME_HEADER_BYTES, FrameCodec, FrameHeader};
+use super::error::PacketError;
 use super::input_memory::InputMemory;
 use super::proxy_protocol;
+use super::wait_limits::WaitLimits;
 
 /// The longest payload one packet carries; a packet of exactly this length is continued by the next.
 pub const PACKET_PAYLOAD_BYTES_MAX: usize = 0xff_ffff;
@@ -38,69 +40,6 @@ const READ_BYTES: usize = 4 << 10;
 /// Limits on the size and duration of draining a rejected packet before closing the connection.
 const DRAINED_BYTES_MAX: usize = 1 << 30;
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
-
-/// An error while reading a packet.
-#[derive(Debug, thiserror::Error)]
-pub enum PacketError {
-    /// The client disconnected or the stream failed.
-    #[error("connection lost: {0}")]
-    Io(#[from] io::Error),
-    /// The packet exceeds the size limit. Report the error, then close the connection.
-    #[error("packet of more than {limit_bytes} bytes")]
-    TooLarge {
-        /// The limit in force.
-        limit_bytes: usize,
-    },
-    /// There was no memory for the packet within the timeout. Report the error, then close the connection.
-    #[error("no memory for the packet")]
-    OutOfMemory,
-    /// The packet has the wrong sequence number. Report the error, then close the connection.
-    #[error("packet with sequence {got} instead of {expected}")]
-    OutOfOrder {
-        /// The expected sequence number.
-        expected: u8,
-        /// The received sequence number.
-        got: u8,
-    },
-    /// A frame cannot be decompressed. Report the error, then close the connection.
-    #[error("corrupt compressed frame")]
-    CorruptFrame,
-    /// No packet arrived within the timeout.
-    #[error("no packet within the time limit")]
-    TimedOut,
-}
-
-/// The limits on each wait for the socket.
-#[derive(Debug, Clone)]
-pub struct WaitLimits {
-    /// `net_read_timeout`
-    pub read_timeout: Duration,
-    /// `net_write_timeout`
-    pub write_timeout: Duration,
-    /// Cancelled when the connection is killed.
-    pub ended: CancellationToken,
-}
-
-impl WaitLimits {
-    /// Completes an operation. One that need not wait succeeds even on a killed connection, and starts no timer.
-    pub(super) async fn run<T>(
-        &self,
-        timeout: Duration,
-        operation: impl Future<Output = io::Result<T>>,
-    ) -> io::Result<T> {
-        let expired = async {
-            match self.ended.run_until_cancelled(tokio::time::sleep(timeout)).await {
-                Some(()) => io::ErrorKind::TimedOut,
-                None => io::ErrorKind::ConnectionAborted,
-            }
-        };
-        tokio::select! {
-            biased;
-            result = operation => result,
-            kind = expired => Err(kind.into()),
-        }
-    }
-}
 
 enum Stream {
     Plain(TcpStream),

@@ -4,10 +4,10 @@
 use mysql_common::constants::CapabilityFlags;
 
 use super::codec::{PayloadReader, put_lenenc_int};
-use super::connection::Conn;
 use super::params::{Signature, decode_execute};
 use super::response::{write_column, write_end, write_eof};
 use super::resultset::{RowFormat, write_point_row};
+use crate::connection_state::Conn;
 use rutile_engine::plan_cache::CachedStatement;
 use rutile_engine::session::point_read::PointReadResult;
 

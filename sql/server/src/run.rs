@@ -12,10 +12,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::codec::{PayloadReader, put_lenenc_int};
-use super::connection::{Conn, ConnectionError, Cursor};
 use super::packet::PacketIo;
 use super::response::{write_column, write_end, write_eof, write_ok};
 use super::resultset::{BatchWriter, RowFormat, normalize};
+use crate::connection_state::{Conn, Cursor};
+use crate::error::ConnectionError;
 use rutile_engine::session::{OkInfo, QueryResult, ResultSet, StatementRequest};
 use rutile_engine::session::{ProcedureResult, ResultSink};
 use rutile_engine::variables::SessionSettings;

@@ -13,8 +13,7 @@ use axum::{Extension, Json, Router};
 use prometheus::core::Collector as _;
 use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
 use prometheus::{Counter, CounterVec, Gauge, GaugeVec, Opts, TEXT_FORMAT, TextEncoder};
-use rutile_backup::LastBackup;
-use rutile_backup::task::BackupTask;
+use rutile_backup::task::{BackupTask, last_backup};
 use rutile_catalog::JobTotals;
 use rutile_engine::instance::drain::Phase;
 use rutile_engine::instance::gc_holds::HoldKind;
@@ -102,8 +101,7 @@ fn statement_durations(instance: &Instance) -> MetricFamily {
 /// Returns the backup metrics. They are omitted if the cluster does not respond in time, so that the other
 /// metrics remain available during an outage.
 async fn backup_metrics(instance: &Instance) -> Vec<MetricFamily> {
-    let read =
-        futures::future::try_join(BackupTask::list(&instance.client), LastBackup::read(&instance.client));
+    let read = futures::future::try_join(BackupTask::list(&instance.client), last_backup(&instance.client));
     let Ok(Ok((tasks, last))) = tokio::time::timeout(Duration::from_secs(1), read).await else {
         return Vec::new();
     };

@@ -2,7 +2,7 @@
 //! SOSP 2023) and CockroachDB's C-SPANN.
 //!
 //! - `keys`: the stored layout. `directory`: the centroids. `k_means`: clustering.
-//! - `shared`: a server's cached directories and its maintenance backlog.
+//! - `shared`: a server's cached directories and its maintenance backlog. `scheduler`: starts the maintenance.
 //! - `maintenance`: moves entries and splits partitions. `check`: CHECK TABLE.
 //! - `probes`: chooses the partitions that a search reads. `search`: finds candidates in them.
 //!
@@ -25,6 +25,7 @@ mod k_means;
 mod keys;
 mod maintenance;
 mod probes;
+mod scheduler;
 mod search;
 mod shared;
 
@@ -32,5 +33,6 @@ pub use self::check::check;
 pub use self::directory::{Directory, PartitionId};
 pub use self::keys::Keys;
 pub use self::probes::Probes;
+pub use self::scheduler::VectorIndexes;
 pub use self::search::{Candidate, Search};
-pub use self::shared::{VectorIndex, VectorIndexes};
+pub use self::shared::VectorIndex;

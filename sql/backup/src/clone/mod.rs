@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use rutile_catalog::history::History;
 use rutile_catalog::{Catalog, gc};
 use rutile_ddl::definition::create_table::check_table_name;
-use rutile_ddl::job::context::{JobHost, job_settings};
+use rutile_ddl::job_context::{JobHost, job_settings};
 use rutile_ddl::locks;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -22,7 +22,7 @@ use rutile_schema::model::{CatalogChange, InfoSchema, SchemaState, StoredProgram
 
 use self::job::CloneRunner;
 pub use self::job::resume_abandoned;
-use crate::definitions::BackupScope;
+use crate::scope::BackupScope;
 use crate::target::{CopyKind, Renaming, RestoreTarget};
 
 /// A database, or one of its tables.

@@ -32,11 +32,11 @@ use rutile_schema::table::row;
 use serde::Serialize;
 
 use self::file::ParquetFile;
-use super::definitions::BackupScope;
 use super::policy::StoragePolicy;
 use super::progress::{BackupProgress, until_killed};
 use super::storage::BackupStorage;
 use super::{BackupSummary, ServiceSafePoint, backup_error, collected_error, format_utc};
+use crate::scope::BackupScope;
 
 const MANIFEST: &str = "rutile-export.json";
 const MANIFEST_FORMAT: u32 = 1;

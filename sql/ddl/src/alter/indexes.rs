@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AlterAction, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind};
 use rutile_schema::model::job::DdlAlgorithm;
-use rutile_schema::model::{ColumnId, HandleKind, IndexColumnInfo, IndexId, IndexInfo, TableInfo};
+use rutile_schema::model::{ColumnId, HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 
 use super::AlteredTable;
 use crate::definition::index;
@@ -181,30 +181,4 @@ pub fn drop_superseded(table: &mut TableInfo) {
         let columns: Vec<_> = index.columns.iter().map(|part| part.column).collect();
         !index.generated || !existing.iter().any(|other| supersedes(other, &columns))
     });
-}
-
-/// Adds an index to a table definition.
-///
-/// # Errors
-///
-/// Returns `TooManyKeys` or `MultiplePrimaryKey`, or fails if the index definition is invalid.
-pub fn push_index(table: &mut TableInfo, def: &IndexDef) -> Result<IndexId> {
-    if table.indexes.len() >= index::KEYS_MAX {
-        return Err(Error::TooManyKeys { max: index::KEYS_MAX });
-    }
-    if def.kind == KeyKind::Primary && table.primary().is_some() {
-        return Err(Error::MultiplePrimaryKey);
-    }
-    let id = table.next_index_id;
-    let name_in_use = |name: &str| table.indexes.iter().any(|index| index.name.eq_ignore_ascii_case(name));
-    let built = index::build(def, id, &table.columns, name_in_use)?;
-    if built.primary {
-        for part in &built.columns {
-            table.columns[part.offset].ty.not_null = true;
-        }
-    }
-    table.next_index_id = IndexId(id.0 + 1);
-    table.indexes.push(Arc::new(built));
-    index::sort(&mut table.indexes, &table.columns);
-    Ok(id)
 }

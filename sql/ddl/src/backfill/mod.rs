@@ -34,7 +34,7 @@ use rutile_proto::key::KeyRange;
 
 use self::scan::EntryEncoder;
 use self::splitter::{RangeSize, RangeSplitter};
-use crate::job::progress::ProgressTracker;
+use crate::job_context::progress::ProgressTracker;
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::ingest::IngestOutcome;
 use rutile_executor::bulk::sort::{Chunk, MergeIterator, SortedSource};

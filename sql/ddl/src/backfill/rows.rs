@@ -13,7 +13,7 @@ use rutile_client::{KvPair, ScanOptions, TxnMode, TxnOptions};
 use rutile_expr::types::Datum;
 use rutile_proto::key::KeyRange;
 
-use crate::job::progress::ProgressTracker;
+use crate::job_context::progress::ProgressTracker;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_schema::model::{IndexId, IndexInfo, TableInfo};

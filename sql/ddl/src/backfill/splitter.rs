@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rutile_client::Client;
 use rutile_proto::key::KeyRange;
 
-use crate::job::progress::ProgressTracker;
+use crate::job_context::progress::ProgressTracker;
 use rutile_error::Result;
 
 /// Number of regions in the first range. Most tables have fewer.

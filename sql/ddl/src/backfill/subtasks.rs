@@ -14,8 +14,8 @@ use rutile_proto::key::KeyRange;
 use tokio::task::JoinHandle;
 
 use super::{IngestBackfill, indexes_by_id};
-use crate::job::context::JobHost;
-use crate::job::progress::{ProgressTracker, StopReason};
+use crate::job_context::JobHost;
+use crate::job_context::progress::{ProgressTracker, StopReason};
 use rutile_catalog::meta::Meta;
 use rutile_catalog::{Catalog, meta};
 use rutile_error::panic::catch_panic;

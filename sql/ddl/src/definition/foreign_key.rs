@@ -484,7 +484,7 @@ fn update_implicit_indexes(def: &ForeignKeyDef, table: &mut TableInfo) -> Result
         };
         table.indexes.retain(|index| !index.generated || !is_prefix(index));
         let index = index_for(def, table);
-        crate::alter::indexes::push_index(table, &index)?;
+        crate::definition::index::push_index(table, &index)?;
     }
     rename_implicit_index(def, &offsets, table);
     Ok(())

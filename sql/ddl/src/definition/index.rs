@@ -273,3 +273,29 @@ pub fn handle_kind(primary: Option<&IndexInfo>, columns: &[ColumnInfo]) -> Handl
     }
     HandleKind::Common
 }
+
+/// Adds an index to a table definition.
+///
+/// # Errors
+///
+/// Returns `TooManyKeys` or `MultiplePrimaryKey`, or fails if the index definition is invalid.
+pub fn push_index(table: &mut TableInfo, def: &IndexDef) -> Result<IndexId> {
+    if table.indexes.len() >= KEYS_MAX {
+        return Err(Error::TooManyKeys { max: KEYS_MAX });
+    }
+    if def.kind == KeyKind::Primary && table.primary().is_some() {
+        return Err(Error::MultiplePrimaryKey);
+    }
+    let id = table.next_index_id;
+    let name_in_use = |name: &str| table.indexes.iter().any(|index| index.name.eq_ignore_ascii_case(name));
+    let built = build(def, id, &table.columns, name_in_use)?;
+    if built.primary {
+        for part in &built.columns {
+            table.columns[part.offset].ty.not_null = true;
+        }
+    }
+    table.next_index_id = IndexId(id.0 + 1);
+    table.indexes.push(Arc::new(built));
+    sort(&mut table.indexes, &table.columns);
+    Ok(id)
+}

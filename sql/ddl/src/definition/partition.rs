@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType, format};
 use rutile_expr::{OnBadValue, SqlMode};
-
-use rutile_error::{Error, Result};
-use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{self, PartitionMethod};
 use rutile_planner::binder::{BindContext, bind_constant, bind_router, partition_key};
 use rutile_schema::model::partition::router::{PartitionKey, encode_all, to_datum, value_context};
@@ -19,7 +18,6 @@ use rutile_schema::model::{ColumnId, TableInfo, engine};
 
 use super::comment::{self, warn_once};
 use super::{expression, partition_expr};
-use crate::alter::AlteredTable;
 
 /// Maximum number of partitions in a table, including subpartitions.
 pub const PARTITIONS_MAX: u64 = 8192;
@@ -242,7 +240,11 @@ fn function(
 }
 
 /// Checks that a partitioning function is allowed for the types of its columns.
-fn check_function(table: &TableInfo, function: &PartitionFunctionInfo, ctx: &StatementContext) -> Result<()> {
+pub(crate) fn check_function(
+    table: &TableInfo,
+    function: &PartitionFunctionInfo,
+    ctx: &StatementContext,
+) -> Result<()> {
     if let PartitionInput::Expr(text) = &function.by
         && !partition_expr::has_valid_arguments(table, &rutile_parser::parse_expr(text)?)
     {
@@ -460,60 +462,11 @@ fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
     Ok(())
 }
 
-/// Validates an altered partitioned table. Unless the statement has a PARTITION BY clause, the columns that the
-/// partitioning names must keep their names. Changing a partitioning column may move rows, so it requires a rebuild.
-///
-/// # Errors
-///
-/// Returns error 3855 if such a column is dropped or renamed, or any error of [`check`].
-pub fn check_altered(
-    old: &TableInfo,
-    altered: &mut AlteredTable,
-    actions: &[ast::AlterAction],
-    ctx: &StatementContext,
-) -> Result<()> {
-    let new = &altered.table;
-    let bind_ctx = ctx.bind_context(&[]);
-    let is_redefined = actions
-        .iter()
-        .any(|action| matches!(action, ast::AlterAction::Partition(ast::PartitionAction::By(_))));
-    let kept = old.partitioning.as_ref().filter(|_| !is_redefined && new.partitioning.is_some());
-    // `KEY ()` names no columns; it follows the primary key.
-    if let Some(partitioning) = kept
-        && !matches!(&partitioning.function.by, PartitionInput::Columns(names) if names.is_empty())
-        && let Some(router) = bind_router(old, bind_ctx)?
-    {
-        for offset in router.offsets() {
-            let column = &old.columns[offset];
-            if !new.columns.iter().any(|current| current.id == column.id && current.name == column.name) {
-                return Err(Error::DependentByPartitionFunc { column: column.name.clone() });
-            }
-        }
-    }
-    if new.partitioning.is_some() && ctx.schema.referrers(old.id).iter().any(|child| child.table.id != old.id)
-    {
-        return Err(no_foreign_keys());
-    }
-    check(new, ctx)?;
-    let Some(partitioning) = kept else { return Ok(()) };
-    let before = input_columns(old, bind_ctx)?;
-    let after = input_columns(new, bind_ctx)?;
-    if before == after {
-        return Ok(());
-    }
-    for function in std::iter::once(&partitioning.function).chain(&partitioning.sub) {
-        check_function(new, function, ctx)?;
-    }
-    let collation = |(id, ty): (&ColumnId, &FieldType)| (*id, ty.collation);
-    if !before.iter().map(collation).eq(after.iter().map(collation)) {
-        altered.require_copy("Cannot change column type INPLACE");
-    }
-    after.into_keys().for_each(|column| altered.require_conversion(column));
-    Ok(())
-}
-
 /// Returns the IDs and types of the columns that decide the partition of a row.
-fn input_columns(table: &TableInfo, ctx: BindContext<'_>) -> Result<BTreeMap<ColumnId, FieldType>> {
+pub(crate) fn input_columns(
+    table: &TableInfo,
+    ctx: BindContext<'_>,
+) -> Result<BTreeMap<ColumnId, FieldType>> {
     let offsets = bind_router(table, ctx)?.into_iter().flat_map(|router| router.offsets());
     let columns = offsets.map(|offset| &table.columns[offset]);
     Ok(columns.map(|column| (column.id, column.ty.clone().with_not_null(false))).collect())

@@ -9,11 +9,11 @@ use rutile_client::{TxnMode, TxnOptions};
 use rutile_proto::ids::Timestamp;
 use tokio_util::sync::CancellationToken;
 
-use super::context::JobHost;
-use super::progress::{ProgressTracker, StopReason};
 use super::run::Runner;
 use super::{queue, step};
 use crate::backfill::subtasks::SubtaskExecutor;
+use crate::job_context::JobHost;
+use crate::job_context::progress::{ProgressTracker, StopReason};
 use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
 use rutile_cluster::registry;

@@ -5,12 +5,9 @@
 //! statement runs the job in its own task (`run`) while the client waits. If that server dies, another
 //! resumes the job from its record (`failover`).
 
-pub mod context;
 pub mod control;
 pub mod failover;
 mod kind;
-pub mod ownership;
-pub mod progress;
 pub mod queue;
 pub mod report;
 mod run;
@@ -24,29 +21,29 @@ mod withdrawals;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_client::{Client, ScanOptions};
-use rutile_expr::context::WarningLevel;
-use rutile_proto::ids::Timestamp;
-use tokio::task::JoinHandle;
-
 use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::{Catalog, meta};
+use rutile_client::{Client, ScanOptions};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_expr::context::WarningLevel;
 use rutile_parser::ast::{AlterAction, JobAction};
 use rutile_parser::text::secrets::redact_start;
+use rutile_proto::ids::Timestamp;
 use rutile_schema::model::job::{DdlJob, Interruptions, JobId, JobStage, JobState, JobWork};
 use rutile_schema::model::lock::{LockMode, LockRequest};
 use rutile_schema::model::{CatalogChange, ColumnInfo, InfoSchema, SchemaState, TableId, TableInfo};
 use rutile_schema::table::row;
+use tokio::task::JoinHandle;
 
 use super::alter::AlteredTable;
 use super::{locks, logging};
-use context::JobHost;
-use progress::{ProgressTracker, StopReason};
-pub use run::{INTERRUPTIONS_MAX, JobOutcome, is_transient};
+use crate::job_context::progress::{ProgressTracker, StopReason};
+use crate::job_context::{JobHost, job_settings};
 use run::{Runner, is_outage};
 use stages::Switch;
+
+pub use run::{INTERRUPTIONS_MAX, JobOutcome, is_transient};
 
 /// Interval between updates of the client's state in the process list.
 const STATE_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
@@ -130,7 +127,7 @@ pub fn create(
         algorithm: altered.algorithm,
         stage: JobStage::Initial,
         since: 0,
-        settings: context::job_settings(ctx),
+        settings: job_settings(ctx),
         statement: logging::job_statement(&altered.old, altered.conditions.outcomes(), schema, ctx),
         is_logged: false,
         interruptions: Interruptions::default(),

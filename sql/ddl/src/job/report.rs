@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use rutile_proto::ids::Timestamp;
 
-use super::context::JobHost;
-use super::ownership::JobOwnership;
-use super::progress::{ProgressTracker, StopReason};
+use crate::job_context::JobHost;
+use crate::job_context::ownership::JobOwnership;
+use crate::job_context::progress::{ProgressTracker, StopReason};
 use rutile_catalog::meta;
 use rutile_error::Result;
 use rutile_schema::model::job::{ControlRequest, DdlJob};

@@ -11,14 +11,14 @@ use rutile_proto::ids::Timestamp;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::context::JobHost;
-use super::ownership::JobOwnership;
-use super::progress::{ProgressTracker, StopReason};
 use super::stages::{self, Switch, has_work};
 use super::withdrawals::Withdrawals;
 use super::{ONLINE_REBUILD_ROWS_MIN, locks_for_step, report, step, validate};
 use crate::alter::{auto_increment, columns};
 use crate::definition::foreign_key;
+use crate::job_context::JobHost;
+use crate::job_context::ownership::JobOwnership;
+use crate::job_context::progress::{ProgressTracker, StopReason};
 use crate::rebuild::online::OnlineRebuild;
 use crate::rebuild::{Copier, online};
 use crate::{backfill, locks, rebuild};

@@ -18,7 +18,7 @@ use rutile_schema::model::{
 use super::stages::{self, definition, shows_target};
 use crate::definition::foreign_key;
 use crate::definition::foreign_key::ForeignKeyContext;
-use crate::rename;
+use crate::lookup;
 
 /// Returns the marker that identifies the job in its table's definition.
 pub fn table_change(job: &DdlJob, access: TableAccess) -> TableChange {
@@ -91,7 +91,7 @@ fn definitions(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<Defini
         let (from, into) =
             if is_visible { (&work.old, &mut work.target) } else { (&work.target, &mut work.old) };
         let into = Arc::make_mut(into);
-        if rename::name_exists(schema, to_database, &into.name, current.id) {
+        if lookup::name_exists(schema, to_database, &into.name, current.id) {
             return Err(Error::TableExists { table: into.name.clone() });
         }
         if is_visible {

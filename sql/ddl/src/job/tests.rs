@@ -42,7 +42,7 @@ fn work(create: &str, alter: &str) -> JobWork {
         database: "test".to_owned(),
         stage: JobStage::Initial,
         since: 0,
-        settings: super::context::job_settings(&ctx),
+        settings: crate::job_context::job_settings(&ctx),
         statement: None,
         is_logged: false,
         interruptions: Default::default(),

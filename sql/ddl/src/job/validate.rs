@@ -3,7 +3,7 @@
 use rutile_client::{ScanOptions, Snapshot};
 use rutile_proto::key::KeyRange;
 
-use super::progress::ProgressTracker;
+use crate::job_context::progress::ProgressTracker;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_schema::model::{InfoSchema, TableId, TableInfo};

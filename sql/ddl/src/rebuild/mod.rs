@@ -27,7 +27,7 @@ use rutile_schema::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
 use rutile_schema::table::constraint::{ColumnSlot, RowContext};
 use rutile_schema::table::{Handle, Row, constraint, index, index_kind, row};
 
-use super::job::progress::ProgressTracker;
+use crate::job_context::progress::ProgressTracker;
 
 /// Rows in the first transaction, before their size is known.
 const FIRST_BATCH_ROWS: usize = 32;

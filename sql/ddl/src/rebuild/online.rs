@@ -36,8 +36,8 @@ use rutile_schema::table::{index, row};
 use super::{BATCH_BYTES, Copier, CopyResult, EncodedPair};
 use crate::backfill;
 use crate::backfill::splitter::{RangeSize, RangeSplitter};
-use crate::job::ownership::JobOwnership;
-use crate::job::progress::ProgressTracker;
+use crate::job_context::ownership::JobOwnership;
+use crate::job_context::progress::ProgressTracker;
 use rutile_catalog::change_cursor::ChangeCursor;
 
 /// Changed rows per transaction.

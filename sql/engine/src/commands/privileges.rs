@@ -441,7 +441,7 @@ impl PrivilegeChecker<'_> {
             }
             ProgramKind::Event => self.access.check_database(Privileges::EVENT, database)?,
             ProgramKind::Trigger => {
-                let table = rutile_ddl::trigger::table_of(self.schema, database, &name.name);
+                let table = rutile_ddl::lookup::table_of_trigger(self.schema, database, &name.name);
                 return table.map_or(Ok(()), |table| {
                     self.access.check_table(Privileges::TRIGGER, database, &table.name)
                 });

@@ -364,7 +364,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
         }
         Statement::DropProgram { kind: rutile_parser::ast::ProgramKind::Trigger, name, .. } => {
             let database = ctx.database_of(name)?;
-            if let Some(table) = rutile_ddl::trigger::table_of(&ctx.schema, database, &name.name) {
+            if let Some(table) = rutile_ddl::lookup::table_of_trigger(&ctx.schema, database, &name.name) {
                 check_locked(locks, case, database, &table.name, true)?;
             }
             return Ok(());

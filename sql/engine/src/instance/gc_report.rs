@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use rutile_backup::LastBackup;
+use rutile_backup::task::last_backup;
 use rutile_catalog::meta::prepared;
 use rutile_client::Client;
 use rutile_cluster::peers::Peers;
@@ -171,7 +171,7 @@ async fn assigned_findings(instance: &Instance) -> Result<Vec<Finding>> {
         return Ok(Vec::new());
     }
     let report = GcReport::read(&instance.client, instance.catalog.peers()).await?;
-    let backup = match LastBackup::read(&instance.client).await? {
+    let backup = match last_backup(&instance.client).await? {
         Some(last) => format!("the last backup is {} s old ({})", report.age_s(last.ts), last.subject),
         None => "no backup is recorded".to_owned(),
     };

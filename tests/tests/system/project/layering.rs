@@ -63,9 +63,6 @@ const LAYERS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The crates whose modules are parts of one component, and may refer to each other.
-const SINGLE_COMPONENT: [&str; 4] = ["sql/auth", "sql/backup", "sql/ddl", "sql/server"];
-
 /// Maps each top-level module of a crate to the top-level modules that it refers to.
 type ImportGraph = BTreeMap<String, BTreeSet<String>>;
 
@@ -168,10 +165,8 @@ fn cycles(mut graph: ImportGraph) -> ImportGraph {
 
 #[test]
 fn top_level_modules_have_no_import_cycles() {
-    let cycles_by_crate = LAYERS
-        .iter()
-        .filter(|(dir, _)| !SINGLE_COMPONENT.contains(dir))
-        .map(|(dir, _)| (dir, cycles(import_graph(&root().join(dir).join("src")))));
+    let cycles_by_crate =
+        LAYERS.iter().map(|(dir, _)| (dir, cycles(import_graph(&root().join(dir).join("src")))));
     let cycles_by_crate: Vec<_> = cycles_by_crate.filter(|(_, cycles)| !cycles.is_empty()).collect();
     assert!(cycles_by_crate.is_empty(), "import cycles: {cycles_by_crate:?}");
 }
@@ -190,6 +185,22 @@ fn crates_depend_only_on_lower_layers() {
         }
     }
     assert!(violations.is_empty(), "{violations:?}");
+}
+
+/// A re-export would let a crate use another crate that its row in `LAYERS` does not list.
+#[test]
+fn crates_do_not_reexport_other_crates() {
+    let mut violations = vec![];
+    for file in LAYERS.iter().flat_map(|(dir, _)| rust_files(&root().join(dir).join("src"))) {
+        let source = fs::read_to_string(&file).expect("readable source");
+        for line in source.lines().map(str::trim_start) {
+            let prefixes = ["pub use rutile_", "pub use ::rutile_", "pub extern crate "];
+            if prefixes.iter().any(|prefix| line.starts_with(prefix)) {
+                violations.push(format!("{}: {line}", file.display()));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]

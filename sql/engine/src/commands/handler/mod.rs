@@ -121,7 +121,9 @@ impl OpenHandlers {
             Statement::CreateTrigger(create) => vec![&create.table],
             Statement::DropProgram { kind: ProgramKind::Trigger, name, .. } => {
                 let database = name.schema.as_deref().or(current_database).unwrap_or_default();
-                let Some(table) = rutile_ddl::trigger::table_of(schema, database, &name.name) else { return };
+                let Some(table) = rutile_ddl::lookup::table_of_trigger(schema, database, &name.name) else {
+                    return;
+                };
                 trigger_table = ObjectName { schema: Some(database.to_owned()), name: table.name.clone() };
                 vec![&trigger_table]
             }

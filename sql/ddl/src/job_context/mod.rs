@@ -1,5 +1,8 @@
 //! The execution context of a job. A job has no session, but uses the settings of the session that submitted
-//! it.
+//! it. It reports its [`progress`], and fences its writes by its [`ownership`].
+
+pub mod ownership;
+pub mod progress;
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,7 +14,7 @@ use rutile_expr::types::{Collation, Datum, FieldType, Locale, SystemZone, TimeZo
 use rutile_expr::{EvalContext, SqlMode};
 use rutile_vector::VectorIndexes;
 
-use super::progress::ProgressTracker;
+use self::progress::ProgressTracker;
 use rutile_auth::{AccountName, SecurityContext};
 use rutile_catalog::Catalog;
 use rutile_catalog::short_uuid::TimestampUuids;
