@@ -218,7 +218,8 @@ impl AccountSet {
 
     /// Marks the set as stored by schema version `version`.
     pub fn mark_stored(&mut self, version: i64) {
-        (self.version, self.stored) = (version, true);
+        self.version = version;
+        self.stored = true;
         self.modified.clear();
     }
 

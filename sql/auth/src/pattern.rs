@@ -45,7 +45,8 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
             }
             (None, Some((pattern_start, text_start))) if *text_start < text.len() => {
                 *text_start += 1;
-                (p, t) = (*pattern_start, *text_start);
+                p = *pattern_start;
+                t = *text_start;
             }
             _ => return false,
         }

@@ -310,7 +310,9 @@ impl Runner<'_> {
                 "a continuous backup has lost its history; taking a new full backup"
             );
             self.update(|task| {
-                (task.error, task.state.log, task.state.snapshot) = (None, None, None);
+                task.error = None;
+                task.state.log = None;
+                task.state.snapshot = None;
                 task.state.needs_base = true;
             })
             .await?;
@@ -331,8 +333,10 @@ impl Runner<'_> {
         }
         let was_scanned = changes.is_none();
         self.update(|task| {
-            (task.last, task.error) = (segment, None);
-            (task.state.log, task.state.was_scanned) = (None, was_scanned);
+            task.last = segment;
+            task.error = None;
+            task.state.log = None;
+            task.state.was_scanned = was_scanned;
         })
         .await?;
         self.advance_holds(&task, segment).await?;
@@ -417,7 +421,8 @@ impl Runner<'_> {
             if is_last {
                 task.last = segment;
             }
-            (task.state.snapshot, task.state.snapshot_error) = (None, None);
+            task.state.snapshot = None;
+            task.state.snapshot_error = None;
             task.schedule.complete(segment);
         })
         .await?;

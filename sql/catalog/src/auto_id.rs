@@ -187,7 +187,8 @@ fn reserve_row_ids<'a>(
     Box::pin(async move {
         if table.is_temporary() {
             // No other session allocates from a temporary table.
-            (range.next, range.last) = (range.next.max(1), u64::MAX);
+            range.next = range.next.max(1);
+            range.last = u64::MAX;
             return Ok(());
         }
         let key = key(table, Sequence::RowId);
@@ -199,7 +200,9 @@ fn reserve_row_ids<'a>(
             let last = base.saturating_add(size);
             txn.put(key.clone(), encode_bound(last))?;
             if try_commit(&txn).await? {
-                (range.next, range.last, range.size) = (base.saturating_add(1), last, size);
+                range.next = base.saturating_add(1);
+                range.last = last;
+                range.size = size;
                 return Ok(());
             }
         }

@@ -93,7 +93,8 @@ async fn physical_table_rows(client: &Client, snapshot: &Snapshot, table: &Table
         ..ScanOptions::default()
     };
     let sample = snapshot.scan(range.clone(), options(SAMPLE_ROWS, false)).collect().await?;
-    let (Some(first), Some(last)) = (sample.first(), sample.last()) else { return Ok(0) };
+    let Some(first) = sample.first() else { return Ok(0) };
+    let Some(last) = sample.last() else { return Ok(0) };
     if sample.len() < SAMPLE_ROWS {
         return Ok(sample.len() as u64);
     }

@@ -178,7 +178,8 @@ pub fn remove_invalid_views(
     let mut warnings = Vec::new();
     changes.retain(|change| {
         let CatalogChange::PutTable(id, table) = change else { return true };
-        let (Some(view), Some(entry)) = (&table.view, published.database_by_id(*id)) else { return true };
+        let Some(view) = &table.view else { return true };
+        let Some(entry) = published.database_by_id(*id) else { return true };
         let bound = binder::check_view_sources(&entry.info.name, table, bind_ctx);
         let is_invalid = matches!(
             bound,

@@ -44,7 +44,8 @@ pub(super) async fn create(create: &CreateEvent, ctx: &StatementContext, catalog
     check_variable_types(&create.body.program, info, ctx)?;
     let mut event = new_program(name, create.definer.as_ref(), &create.body.text, info, detail, ctx)?;
     event.comment.clone_from(&create.comment);
-    (event.created_ms, event.altered_ms) = (statement_ms(ctx), statement_ms(ctx));
+    event.created_ms = statement_ms(ctx);
+    event.altered_ms = statement_ms(ctx);
     if is_past && !create.preserve {
         ctx.eval.note(&Error::EventDroppedInPast);
         return Ok(());
@@ -102,7 +103,8 @@ pub(super) async fn alter(alter: &AlterEvent, ctx: &StatementContext, catalog: &
         }
         let mut info = old_info.clone();
         if let Some(schedule) = &schedule {
-            (info.schedule, info.time_zone) = (schedule.clone(), ctx.eval.time_zone.name().to_owned());
+            info.schedule = schedule.clone();
+            info.time_zone = ctx.eval.time_zone.name().to_owned();
         }
         info.preserve = alter.preserve.unwrap_or(info.preserve);
         info.status = if disables { EventStatus::Disabled } else { alter.status.unwrap_or(info.status) };

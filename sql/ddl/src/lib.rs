@@ -208,7 +208,8 @@ fn table_like(
     table.name = create.name.name.clone();
     check::regenerate_names(&mut table)?;
     definition::generated_key::check_copy(&table, ctx)?;
-    (table.auto_increment, table.auto_increment_epoch) = (0, 0);
+    table.auto_increment = 0;
+    table.auto_increment_epoch = 0;
     table.create_time_ms = rutile_catalog::service::now_ms();
     Ok(table)
 }

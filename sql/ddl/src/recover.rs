@@ -104,7 +104,8 @@ fn is_within(entry: &BinEntry, name: &DroppedName, ctx: &StatementContext) -> bo
     match name {
         DroppedName::Database(name) => case.same_database(&entry.database, name),
         DroppedName::Table { table, partition } => {
-            let (Ok(database), Some(name)) = (ctx.database_of(table), &entry.table) else { return false };
+            let Ok(database) = ctx.database_of(table) else { return false };
+            let Some(name) = &entry.table else { return false };
             let lower = |name: &Option<String>| name.as_deref().map(str::to_lowercase);
             case.same_table((&entry.database, name), (database, &table.name))
                 && (partition.is_none() || lower(partition) == lower(&entry.partition))

@@ -109,7 +109,8 @@ pub async fn alter(
         if ctx.schema.temporary(&to_database, &to).is_some_and(|(_, other)| other.id != old.id) {
             return Err(Error::TableExists { table: to });
         }
-        (database, table.name) = (Arc::clone(&target.info), to);
+        database = Arc::clone(&target.info);
+        table.name = to;
     }
     ctx.temporary.check_memory(&table)?;
     // The rows are local, so always rebuilding is cheap.

@@ -568,7 +568,8 @@ pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -
     let mut notes = Vec::new();
     catalog
         .change(|schema, _| {
-            (absent, notes) = (Vec::new(), Vec::new());
+            absent = Vec::new();
+            notes = Vec::new();
             let mut changes = Vec::new();
             for (database, name) in &names {
                 let entry = schema.database(database);

@@ -117,7 +117,8 @@ fn parse(text: &str) -> Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)> {
                 continue;
             }
             if let Some(query) = line.trim_start().strip_prefix("AS ") {
-                (table.kind, table.view) = (TableKind::View, Some(Arc::new(view(query))));
+                table.kind = TableKind::View;
+                table.view = Some(Arc::new(view(query)));
                 continue;
             }
             for word in line.split_ascii_whitespace().flat_map(expand_timers) {

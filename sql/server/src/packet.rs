@@ -237,7 +237,8 @@ impl PacketIo {
     /// Starts a new command: resets the sequence number, and frees the output buffer and an oversized input buffer.
     /// A large command is charged to `memory`.
     pub(super) fn begin_command(&mut self, memory: InputMemory) {
-        (self.sequence, self.is_idle) = (0, true);
+        self.sequence = 0;
+        self.is_idle = true;
         self.input_memory = memory;
         if self.out.is_empty() {
             self.out = Vec::new();

@@ -293,7 +293,9 @@ fn read_datetime(reader: &mut PayloadReader<'_>, kind: &'static str) -> Result<(
     let mut second = 0;
     let mut micros = 0;
     if length >= 7 {
-        (hour, minute, second) = (reader.u8()?, reader.u8()?, reader.u8()?);
+        hour = reader.u8()?;
+        minute = reader.u8()?;
+        second = reader.u8()?;
     }
     if length >= 11 {
         micros = reader.u32()?;

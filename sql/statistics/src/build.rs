@@ -377,7 +377,8 @@ impl ColumnSample {
                 high_fraction: run.len as f64 / values / total,
                 ndv: (index + 1 - first) as f64 * ndv_per_run,
             });
-            (first, filled) = (index + 1, 0.0);
+            first = index + 1;
+            filled = 0.0;
         }
         Ok(Histogram { buckets })
     }

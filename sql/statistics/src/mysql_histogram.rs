@@ -60,7 +60,8 @@ fn equi_height_buckets(ty: &FieldType, values: &[(Datum, f64)], buckets_max: u32
         if filled + 1e-9 >= depth || index + 1 == values.len() {
             let low = json_value(&values[first].0, ty);
             buckets.push(json!([low, json_value(value, ty), sum.min(1.0), index + 1 - first]));
-            (first, filled) = (index + 1, 0.0);
+            first = index + 1;
+            filled = 0.0;
         }
     }
     buckets

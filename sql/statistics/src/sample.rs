@@ -249,7 +249,8 @@ impl KeySpace {
     fn between(first: &[u8], last: &[u8]) -> KeySpace {
         let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
         let mut space = KeySpace { prefix: first[..common].to_vec(), low: 0, high: 0 };
-        (space.low, space.high) = (space.number(first), space.number(last));
+        space.low = space.number(first);
+        space.high = space.number(last);
         space
     }
 

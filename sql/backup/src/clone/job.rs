@@ -381,7 +381,8 @@ impl CloneRunner {
     async fn set_state(&self, state: JobState, error: Option<&Error>) -> bool {
         let mut job = DdlJob { state, error: error.map(JobError::from_error), ..self.job.clone() };
         if state.is_finished() {
-            (job.schema_state, job.ended_ms) = (SchemaState::Absent, Some(now_ms()));
+            job.schema_state = SchemaState::Absent;
+            job.ended_ms = Some(now_ms());
         }
         let job = Arc::new(job);
         while !self.is_lost() {
@@ -467,7 +468,8 @@ async fn adopt(job: &DdlJob, guard: ChangeGuard, host: &JobHost) -> Result<()> {
             {
                 work.interruptions = work.interruptions.and_one_at(position);
             }
-            (record.server, record.state) = (guard.server, JobState::Running);
+            record.server = guard.server;
+            record.state = JobState::Running;
             Ok(vec![CatalogChange::PutJob(Arc::new(record.clone()))])
         })
         .await?;

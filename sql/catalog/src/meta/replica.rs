@@ -59,7 +59,9 @@ impl Progress {
     }
 
     fn advance(&mut self, position: Option<BinlogPosition>) {
-        (self.position, self.statement, self.schema_job) = (position, None, None);
+        self.position = position;
+        self.statement = None;
+        self.schema_job = None;
     }
 }
 
@@ -255,7 +257,8 @@ impl Fence {
         for change in changes {
             match change {
                 CatalogChange::PutJob(job) => {
-                    (is_decisive, schema_job) = (true, (job.state != JobState::Done).then_some(job.id));
+                    is_decisive = true;
+                    schema_job = (job.state != JobState::Done).then_some(job.id);
                 }
                 // Events and spatial reference systems leave no job record.
                 CatalogChange::PutProgram(..)
@@ -269,7 +272,8 @@ impl Fence {
         let statement = self.statement.lock().clone().filter(|_| is_decisive);
         let rewritten = rewrite(txn, |progress| {
             if statement.is_some() {
-                (progress.statement, progress.schema_job) = (statement, schema_job);
+                progress.statement = statement;
+                progress.schema_job = schema_job;
             }
             self.check(progress)
         });

@@ -72,10 +72,11 @@ impl SchemaGate {
     /// Returns `SchemaOutOfDate` if the lease is not renewed in time, `SchemaChanged` if a table changed
     /// while it was expired, or `LockLost`.
     pub async fn wait(&self) -> Result<()> {
-        match self.catalog.membership().has_lease() {
-            true if self.is_unbroken(&self.catalog.membership().lease()) => Ok(()),
-            _ => self.validate(Timestamp::ZERO).await,
+        let membership = self.catalog.membership();
+        if membership.has_lease() && self.is_unbroken(&membership.lease()) {
+            return Ok(());
         }
+        self.validate(Timestamp::ZERO).await
     }
 
     fn has_lost_locks(&self, lease: &SchemaLease) -> bool {

@@ -242,7 +242,8 @@ impl Counters {
             }
             let schema = current_schema();
             if evicted_at.elapsed() > EVICT_INTERVAL && schema.version() != evicted_version {
-                (evicted_at, evicted_version) = (Instant::now(), schema.version());
+                evicted_at = Instant::now();
+                evicted_version = schema.version();
                 self.queues.retain(|id, queue| queue.is_sending || id.exists_in(&schema));
                 self.election.with_term(|term| {
                     term.evict(&schema, EVICT_INTERVAL);
@@ -390,7 +391,8 @@ impl Counters {
                 return Ok(answer);
             }
             if self.election.campaign(leader, first_asked.elapsed()).await? {
-                (leader, first_asked) = (self.election.known(), Instant::now());
+                leader = self.election.known();
+                first_asked = Instant::now();
             } else {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

@@ -106,7 +106,8 @@ fn apply_text_settings(options: &mut FullTextOptions, ctx: &StatementContext) ->
         FullTextParser::BuiltIn => ("innodb_ft_min_token_size", "innodb_ft_max_token_size"),
         FullTextParser::Ngram => ("ngram_token_size", "ngram_token_size"),
     };
-    (options.token_chars_min, options.token_chars_max) = (number(min)?, number(max)?);
+    options.token_chars_min = number(min)?;
+    options.token_chars_max = number(max)?;
     options.stopwords = match number("innodb_ft_enable_stopword")? {
         0 => Stopwords::Disabled,
         _ => ctx.stopwords.get().cloned().unwrap_or(Stopwords::Default),

@@ -39,7 +39,8 @@ pub fn add_defaults(
         }
         match origin(column) {
             Origin::Declared if position == 0 && !column.on_update_now => {
-                (column.default, column.on_update_now) = (ColumnDefault::CurrentTimestamp, true);
+                column.default = ColumnDefault::CurrentTimestamp;
+                column.on_update_now = true;
             }
             Origin::Kept if position == 0 => column.on_update_now = true,
             _ if eval.sql_mode.contains(SqlMode::NO_ZERO_DATE) => {

@@ -117,7 +117,8 @@ pub fn create(
     }
     let mut to_database = database.name.clone();
     if let Some((database, name)) = altered.renamed {
-        (to_database, target.name) = (database, name);
+        to_database = database;
+        target.name = name;
     }
     let work = JobWork {
         target: Arc::new(target),
@@ -134,9 +135,12 @@ pub fn create(
         old: altered.old,
     };
     let mut job = queued.unwrap_or_else(|| record(kind::for_alter(actions), schema, ctx, catalog));
-    (job.database_id, job.database) = (database.id.0, database.name.clone());
-    (job.table_id, job.table) = (work.old.id, work.old.name.clone());
-    (job.state, job.ended_ms) = (JobState::Running, None);
+    job.database_id = database.id.0;
+    job.database = database.name.clone();
+    job.table_id = work.old.id;
+    job.table = work.old.name.clone();
+    job.state = JobState::Running;
+    job.ended_ms = None;
     job.work = Some(Arc::new(work));
     Ok(job)
 }
@@ -192,14 +196,17 @@ pub fn with_history(
         return changes;
     }
     let mut job = record(kind, schema, ctx, catalog);
-    (job.database, job.table) = (database.to_owned(), table.to_owned());
+    job.database = database.to_owned();
+    job.table = table.to_owned();
     for change in &changes {
         match change {
             CatalogChange::PutTable(database, table) => {
-                (job.database_id, job.table_id) = (database.0, table.id)
+                job.database_id = database.0;
+                job.table_id = table.id;
             }
             CatalogChange::DropTable(database, table) | CatalogChange::DetachTable(database, table) => {
-                (job.database_id, job.table_id) = (database.0, *table);
+                job.database_id = database.0;
+                job.table_id = *table;
             }
             CatalogChange::PutDatabase(info) => job.database_id = info.id.0,
             CatalogChange::DropDatabase(database) => job.database_id = database.0,

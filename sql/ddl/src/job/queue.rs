@@ -96,9 +96,13 @@ impl<'a> QueueEntry<'a> {
         self.catalog
             .change(|schema, _| {
                 let mut job = record(kind::for_alter(actions), schema, self.ctx, self.catalog);
-                (job.state, job.schema_state, job.ended_ms) = (JobState::Queueing, SchemaState::Absent, None);
+                job.state = JobState::Queueing;
+                job.schema_state = SchemaState::Absent;
+                job.ended_ms = None;
                 job.database_id = schema.database(database).map_or(0, |entry| entry.info.id.0);
-                (job.database, job.table, job.table_id) = (database.to_owned(), table.name.clone(), table.id);
+                job.database = database.to_owned();
+                job.table = table.name.clone();
+                job.table_id = table.id;
                 queued = Some(job.clone());
                 Ok(vec![CatalogChange::PutJob(Arc::new(job))])
             })

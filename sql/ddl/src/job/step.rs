@@ -176,7 +176,8 @@ pub fn step(
     }
     let mut job = job.clone();
     job.schema_state = schema_state(&work, to);
-    (work.stage, work.since) = (to, schema.version() + 1);
+    work.stage = to;
+    work.since = schema.version() + 1;
     job.work = (!is_end).then(|| Arc::new(work));
     if is_end {
         job.ended_ms = Some(now_ms());

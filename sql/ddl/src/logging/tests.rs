@@ -253,7 +253,8 @@ fn the_replica_chooses_the_algorithm_and_lock() {
 fn passwords_are_replaced_by_hashes() {
     let name = AccountName::new("u", "%");
     let mut account = Account::new(name.clone());
-    (account.plugin, account.auth) = (AuthPlugin::NativePassword, b"*1".to_vec());
+    account.plugin = AuthPlugin::NativePassword;
+    account.auth = b"*1".to_vec();
     let accounts = AccountSet::new(1, vec![account]);
     for (sql, expected) in [
         ("CREATE USER v, u IDENTIFIED BY 'secret' ACCOUNT LOCK", "CREATE USER v, u {} ACCOUNT LOCK"),

@@ -200,7 +200,8 @@ impl OnlineRebuild {
                 let rows = self.rows;
                 let last_auto_id = self.last_auto_id;
                 progress.finish_with(range, |checkpoint| {
-                    (checkpoint.rows, checkpoint.last_auto_id) = (rows, last_auto_id)
+                    checkpoint.rows = rows;
+                    checkpoint.last_auto_id = last_auto_id;
                 });
             }
         }
@@ -296,8 +297,10 @@ impl OnlineRebuild {
         let rows = self.rows;
         let last_auto_id = self.last_auto_id;
         progress.update_checkpoint(|checkpoint| {
-            (checkpoint.snapshot_ts, checkpoint.catch_up_ts) = (snapshot_ts, Some(now.0));
-            (checkpoint.rows, checkpoint.last_auto_id) = (rows, last_auto_id);
+            checkpoint.snapshot_ts = snapshot_ts;
+            checkpoint.catch_up_ts = Some(now.0);
+            checkpoint.rows = rows;
+            checkpoint.last_auto_id = last_auto_id;
         });
         // Save the checkpoint before any partial write, so that the next job owner knows about the round.
         if !self.ownership.save_progress(progress, 0.0).await? {

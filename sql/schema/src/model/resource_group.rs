@@ -71,7 +71,8 @@ impl ResourceGroup {
                 GroupOption::ThreadPriority(priority) => {
                     // The weight of a nice value in Linux.
                     let weight = f64::from(DEFAULT_WEIGHT) / 1.25_f64.powi(priority.clamp(-20, 19) as i32);
-                    (self.thread_priority, self.weight) = (priority, weight.round() as u32);
+                    self.thread_priority = priority;
+                    self.weight = weight.round() as u32;
                 }
                 GroupOption::Weight(weight) => self.weight = weight,
                 GroupOption::MemoryLimitBytes(bytes) => self.memory_limit_bytes = bytes,

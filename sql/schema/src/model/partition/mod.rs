@@ -191,7 +191,8 @@ impl TableInfo {
 
     /// Assigns new consecutive IDs, starting at `first`, to the table and its partitions.
     pub fn renumber(&mut self, first: TableId) {
-        (self.id, self.original_id) = (first, None);
+        self.id = first;
+        self.original_id = None;
         if let Some(partitioning) = &mut self.partitioning {
             partitioning.renumber(first.0 + 1);
         }

@@ -127,7 +127,8 @@ fn cover(bounds: Bounds, cells_max: u64, level_step: usize, mut visit: impl FnMu
         }
     };
     for quadrant in 0..4 {
-        let (Some(x), Some(y)) = (side(0, quadrant & 1 != 0), side(1, quadrant & 2 != 0)) else { continue };
+        let Some(x) = side(0, quadrant & 1 != 0) else { continue };
+        let Some(y) = side(1, quadrant & 2 != 0) else { continue };
         let finest = (level_above(x.1.max(y.1)) - DEPTH_MAX).max(LEVEL_MIN);
         let too_fine = level_above((x.1 - x.0).max(y.1 - y.0)) - cells_max.ilog2() as i32 - 2;
         let span = |(min, max), level| (position(min, level), position(max, level));

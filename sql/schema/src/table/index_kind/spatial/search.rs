@@ -143,7 +143,8 @@ impl Proximity {
         let mut surface = surface_of(srs)?;
         if self.distance.as_ref().is_some_and(|distance| distance.is_on_sphere) {
             if srs.id() == 0 {
-                (surface, radius) = (Surface::Ellipsoid { half_turn: 180 }, Some(SPHERE_RADIUS_M));
+                surface = Surface::Ellipsoid { half_turn: 180 };
+                radius = Some(SPHERE_RADIUS_M);
             }
             radius = Some(scale.map_or(radius, number).filter(|radius| *radius > 0.0)?);
         } else if let Some(unit) = scale {
