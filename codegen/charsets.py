@@ -4,12 +4,12 @@
 Usage: codegen/charsets.py HOST:PORT
 Requires pymysql. Creates only temporary tables, in a database that is dropped afterwards.
 
-Writes sql/expr/src/types/weights/charsets.bin; sql/expr/src/types/codec.rs documents the format.
+Writes sql/types/src/text/weights/charsets.bin; sql/types/src/text/charset/codec.rs documents the format.
 """
 import os, struct, sys
 from collations import DB, connect, gb18030_index, varint
 
-OUT = os.path.join(os.path.dirname(__file__), "../sql/expr/src/types/weights/charsets.bin")
+OUT = os.path.join(os.path.dirname(__file__), "../sql/types/src/text/weights/charsets.bin")
 BUILT_IN = "'binary', 'ascii', 'latin1', 'utf8mb3', 'utf8mb4', 'ucs2', 'utf16', 'utf16le', 'utf32'"
 
 

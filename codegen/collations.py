@@ -4,14 +4,14 @@
 Usage: codegen/collations.py HOST:PORT
 Requires pymysql. Creates only temporary tables, in a database that is dropped afterwards.
 
-Writes sql/expr/src/types/weights/tailorings.bin, and check.txt in the same directory for the tests.
-sql/expr/src/types/tailoring.rs documents the format.
+Writes sql/types/src/text/weights/tailorings.bin, and check.txt in the same directory for the tests.
+sql/types/src/text/collation/tailoring.rs documents the format.
 """
 import collections, os, struct, sys
 import pymysql
 
-OUT = os.path.join(os.path.dirname(__file__), "../sql/expr/src/types/weights/tailorings.bin")
-CHECK = os.path.join(os.path.dirname(__file__), "../sql/expr/src/types/weights/check.txt")
+OUT = os.path.join(os.path.dirname(__file__), "../sql/types/src/text/weights/tailorings.bin")
+CHECK = os.path.join(os.path.dirname(__file__), "../sql/types/src/text/weights/check.txt")
 DB = "collations_observed"
 # Candidate characters for contractions: letters of the tailored alphabets, and combining marks.
 SMALL = "n between 0x41 and 0x5a or n between 0x61 and 0x7a"

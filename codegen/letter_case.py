@@ -4,12 +4,12 @@
 Usage: codegen/letter_case.py HOST:PORT
 Requires pymysql. Creates only a temporary table, in a database that is dropped afterwards.
 
-Writes sql/expr/src/types/collation/letter_case.txt; letter_case.rs in the same directory documents the format.
+Writes sql/types/src/text/collation/letter_case.txt; letter_case.rs in the same directory documents the format.
 """
 import os, sys
 import pymysql
 
-OUT = os.path.join(os.path.dirname(__file__), "../sql/expr/src/types/collation/letter_case.txt")
+OUT = os.path.join(os.path.dirname(__file__), "../sql/types/src/text/collation/letter_case.txt")
 DB = "letter_case_observed"
 # The blocks of the scripts that have letter case.
 BLOCKS = [(0x20, 0x600), (0x10A0, 0x1400), (0x1C80, 0x2E00), (0xA640, 0xAC00), (0xFF00, 0xFF60), (0x10400, 0x10600),

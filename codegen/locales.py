@@ -4,12 +4,12 @@
 Usage: codegen/locales.py HOST:PORT
 Requires pymysql. Does not modify the server.
 
-Writes sql/expr/src/types/locales.txt; sql/expr/src/types/locale.rs documents the format.
+Writes sql/types/src/locales.txt; sql/types/src/locale.rs documents the format.
 """
 import os, sys
 import pymysql
 
-OUT = os.path.join(os.path.dirname(__file__), "../sql/expr/src/types/locales.txt")
+OUT = os.path.join(os.path.dirname(__file__), "../sql/types/src/locales.txt")
 SAMPLE = 1234567890123.25
 
 

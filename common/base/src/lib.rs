@@ -1,5 +1,6 @@
 //! Resource control for all servers and tools: memory quotas, spill files, cancellation, CPU scheduling,
-//! supervision and process exit, the units in which limits are configured, the time, and a stable hash.
+//! the progress of statements, supervision and process exit, the units in which limits are configured, the
+//! time, and a stable hash.
 
 pub mod background;
 pub mod checkpoint;
@@ -14,6 +15,7 @@ pub mod memory;
 pub mod redact;
 pub mod signals;
 pub mod spill;
+pub mod stage;
 pub mod stderr;
 pub mod supervisor;
 pub mod system_memory;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BinaryBuilder, MutableArrayData, make_array};
 use bytes::Bytes;
 use rutile_expr::expr::dictionary;
-use rutile_expr::store_plan::scan::{ScanDecoder, ScanSpec};
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
+use rutile_types::scan::{ScanDecoder, ScanSpec};
 
 use super::column::CachedColumn;
 use super::source::{Error, Range};
@@ -228,7 +228,7 @@ impl Splice {
         self.0.iter().map(|(_, start, end)| end - start).sum()
     }
 
-    fn apply(&self, old: &dyn Array, new: &dyn Array) -> Result<ArrayRef, rutile_expr::Error> {
+    fn apply(&self, old: &dyn Array, new: &dyn Array) -> Result<ArrayRef, rutile_error::Error> {
         let old = old.to_data();
         let new = new.to_data();
         let mut out = MutableArrayData::new(vec![&old, &new], false, self.rows());

@@ -22,9 +22,9 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rutile_base::memory;
-use rutile_expr::store_plan::scan::{INDEX_ID_LEN, PREFIX_LEN, ScanSource, ScanSpec};
 use rutile_proto::codec;
 use rutile_proto::ids::{RegionId, Timestamp};
+use rutile_types::scan::{INDEX_ID_LEN, PREFIX_LEN, ScanSource, ScanSpec};
 
 use super::block::ColumnBlock;
 use super::column::CachedColumn;

@@ -7,8 +7,8 @@ use arrow::array::{Array, ArrayRef, ArrowNumericType, AsArray, PrimitiveArray};
 use arrow::compute::{max, min};
 use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
 use rutile_expr::expr::dictionary;
-use rutile_expr::store_plan::scan::ScanSpec;
 use rutile_expr::{Call, EvalContext, EvalValue, Expr, registry};
+use rutile_types::scan::ScanSpec;
 
 use super::source::Error;
 use super::spill::{SpillFiles, SpillLocation};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rutile_base::{MemoryBudget, MemoryTracker, cpu};
 use rutile_expr::EvalContext;
-use rutile_expr::store_plan::{StoreStep, wire};
+use rutile_operators::store_plan::{StoreStep, wire};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::CommandPri;
 use rutile_proto::{codec, coprocessor, errorpb, key};
@@ -208,7 +208,7 @@ fn run_catching_panics(task: PageTask) -> Result<page::PageResult, Error> {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
         let text = text.unwrap_or_else(|| "a plan failed".to_owned());
-        Err(rutile_expr::Error::internal(text).into())
+        Err(rutile_error::Error::internal(text).into())
     })
 }
 

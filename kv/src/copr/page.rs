@@ -12,10 +12,11 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use prost::Message;
+use rutile_error::Error as ExprError;
+use rutile_expr::EvalContext;
 use rutile_expr::expr::dictionary;
-use rutile_expr::operator::task_context;
-use rutile_expr::store_plan::{StorePlan, StoreStep, pipeline, wire};
-use rutile_expr::{Error as ExprError, EvalContext};
+use rutile_operators::adapter::task_context;
+use rutile_operators::store_plan::{StorePlan, StoreStep, pipeline, wire};
 use rutile_proto::copr;
 
 use super::source::{BATCH_ROWS_MAX, BatchSource, Error, PageBounds, ScanInput, ScanProgress};
@@ -108,7 +109,7 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
         // Constants can make the result far larger than the scanned rows. Its charge then ends the page.
         let mut result_bytes = 0;
         let output = output.and_then(|batch| {
-            result_bytes += rutile_expr::operator::string_bytes(batch.columns());
+            result_bytes += rutile_types::batch_size::string_bytes(batch.columns());
             if result_bytes > 2 * PAGE_BYTES_MAX {
                 reservation.force_resize(result_bytes);
             }
@@ -185,7 +186,7 @@ fn rows(
     source: &Arc<Mutex<BatchSource>>,
     failure: &Arc<Mutex<Option<Error>>>,
     cancelled: Arc<AtomicBool>,
-) -> rutile_expr::operator::Batches {
+) -> rutile_operators::adapter::Batches {
     let source = Arc::clone(source);
     let failure = Arc::clone(failure);
     let next = move || -> Option<Result<RecordBatch, ExprError>> {

@@ -12,9 +12,9 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use rutile_base::cpu;
 use rutile_expr::expr::dictionary;
-use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanDecoder, ScanSpec};
 use rutile_expr::{EvalContext, Expr};
 use rutile_proto::kvrpcpb::IsolationLevel;
+use rutile_types::scan::{PREFIX_LEN, ScanDecoder, ScanSpec};
 
 use super::block::{ColumnBlock, PatchedBlock, RowRange};
 use super::cache::{CacheReader, ColumnCache, ScanInfo, ScanSegment};
@@ -112,7 +112,7 @@ pub enum Error {
     #[error(transparent)]
     Txn(#[from] txn::Error),
     #[error(transparent)]
-    Expr(#[from] rutile_expr::Error),
+    Expr(#[from] rutile_error::Error),
     /// A spill file of the column cache is unreadable. The rows can still be read from the engine.
     #[error("column cache: {0}")]
     Unreadable(std::io::Error),
@@ -487,7 +487,7 @@ impl BatchSource {
 }
 
 /// Selects the given row ranges from each array.
-fn select_rows(arrays: Vec<ArrayRef>, row_ranges: &[RowRange]) -> Result<Vec<ArrayRef>, rutile_expr::Error> {
+fn select_rows(arrays: Vec<ArrayRef>, row_ranges: &[RowRange]) -> Result<Vec<ArrayRef>, rutile_error::Error> {
     if let [rows] = row_ranges {
         let slice = |array: ArrayRef| {
             if array.len() == rows.len() { array } else { array.slice(rows.start, rows.len()) }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rutile_base::disk::DiskSpace;
 use rutile_base::temp_file::TempFile;
 use rutile_expr::expr::dictionary;
-use rutile_expr::store_plan::wire;
+use rutile_operators::store_plan::wire;
 
 /// A file is full at this size or at `1 / FILES_MAX` of the capacity, whichever is larger.
 const FILE_BYTES_MIN: u64 = 8 << 20;

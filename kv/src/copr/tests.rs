@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use rutile_expr::agg::AggregateCall;
 use rutile_expr::registry;
-use rutile_expr::store_plan::scan::{ScanColumn, ScanColumnSource, ScanSource, ScanSpec};
-use rutile_expr::store_plan::{StorePlan, StoreStep, wire};
-use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{EvalContext, Expr, row};
+use rutile_expr::{EvalContext, Expr};
+use rutile_operators::agg::AggregateCall;
+use rutile_operators::store_plan::{StorePlan, StoreStep, wire};
 use rutile_proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteRequest};
 use rutile_proto::{codec, copr, coprocessor};
+use rutile_types::scan::{ScanColumn, ScanColumnSource, ScanSource, ScanSpec};
+use rutile_types::{Datum, FieldType, row};
 
 use super::Endpoint;
 use super::cache::ColumnCache;
@@ -42,7 +42,7 @@ fn encode_row(v: i64, text: &str) -> Bytes {
 }
 
 fn blob() -> FieldType {
-    FieldType::varchar(1000, rutile_expr::Collation::Binary)
+    FieldType::varchar(1000, rutile_types::Collation::Binary)
 }
 
 /// Returns a scan of the handle, an integer column and a text column.
@@ -166,7 +166,7 @@ fn decode_rows(response: &coprocessor::Response) -> Vec<Vec<Datum>> {
             let value = |array: &arrow::array::ArrayRef| {
                 let is_int = array.data_type() == &arrow::datatypes::DataType::Int64;
                 let ty = if is_int { FieldType::bigint() } else { blob() };
-                rutile_expr::array::datum_at(array, &ty, row)
+                rutile_types::array::datum_at(array, &ty, row)
             };
             rows.push(batch.columns().iter().map(value).collect());
         }
@@ -208,10 +208,10 @@ async fn filter_returns_complete_rows() {
 async fn timestamps_are_converted_to_local_time_once() {
     let store = Store::new();
     let mut value = Vec::new();
-    row::encode(&[(1, &Datum::Time(rutile_expr::Time::datetime(2024, 5, 1, 2, 0, 0, 0)))], &mut value);
+    row::encode(&[(1, &Datum::Time(rutile_types::Time::datetime(2024, 5, 1, 2, 0, 0, 0)))], &mut value);
     store.write(10, 20, &[(1, value.into())]).await;
     let ctx =
-        EvalContext { time_zone: rutile_expr::TimeZone::parse("+09:00").unwrap(), ..EvalContext::default() };
+        EvalContext { time_zone: rutile_types::TimeZone::parse("+09:00").unwrap(), ..EvalContext::default() };
     let field_type = FieldType::timestamp(0);
     let steps = vec![StoreStep::Project(vec![call("hour", vec![Expr::column(0, "at", field_type.clone())])])];
     let columns =

@@ -1,6 +1,6 @@
 //! Encodings of numbers, strings and bitmaps that events, row images and JSON documents share.
 
-use rutile_expr::types::{Decimal, Duration};
+use rutile_types::{Decimal, Duration};
 
 /// The length of a group of up to 9 decimal digits, by number of digits.
 const DIGIT_GROUP_BYTES: [usize; 10] = [0, 1, 1, 2, 2, 3, 3, 4, 4, 4];

@@ -3,8 +3,8 @@
 //! An event is a header, a body and a CRC32 of both. The header holds the time in seconds (4 B), the type (1
 //! B), the server ID (4 B), the event's length (4 B), the position of the next event (4 B) and flags (2 B).
 
-use rutile_expr::types::gtid::GtidSet;
 use rutile_parser::ast::quote_name;
+use rutile_types::gtid::GtidSet;
 
 use crate::encoding::{get_le, put_le};
 

@@ -10,7 +10,7 @@
 //! Counts, sizes and offsets have 2 bytes in a small container and 4 bytes in a large one. Offsets are
 //! relative to the container's count.
 
-use rutile_expr::types::json::Json;
+use rutile_types::json::Json;
 
 use crate::encoding::{packed_time, put_decimal, put_le};
 

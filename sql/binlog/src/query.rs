@@ -1,6 +1,6 @@
 //! The body of a QUERY event: a statement and the session state in which a replica must run it.
 
-use rutile_expr::types::Collation;
+use rutile_types::Collation;
 
 use crate::encoding::{put_le, put_short, short};
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use rutile_error::{Error, Result};
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, MysqlType};
 use rutile_schema::model::{ColumnInfo, TableInfo};
+use rutile_types::field_type::Family;
+use rutile_types::{Datum, MysqlType};
 
 use crate::encoding::{put_bitmap, put_le, put_packed, put_packed_bytes, put_short};
 use crate::value::ColumnFormat;

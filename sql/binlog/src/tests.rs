@@ -5,14 +5,14 @@ use std::sync::Arc;
 use mysql_common::binlog::BinlogFile;
 use mysql_common::binlog::consts::BinlogVersion;
 use mysql_common::binlog::events::EventData;
-use rutile_expr::types::gtid::GtidSet;
-use rutile_expr::types::json::{self, Json};
-use rutile_expr::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType as T, Time};
 use rutile_schema::model::{
     ColumnId, ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, SchemaState, TableId, TableInfo,
     TableKind,
 };
 use rutile_schema::system_schema;
+use rutile_types::gtid::GtidSet;
+use rutile_types::json::{self, Json};
+use rutile_types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType as T, Time};
 
 use crate::{Event, EventWriter, Gtid, Query, RowChange, TableMap, dump, events, kind};
 

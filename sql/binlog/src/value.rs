@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use rutile_expr::types::json::JsonView;
-use rutile_expr::types::{Charset, Datum, FieldType, MysqlType, Time};
+use rutile_types::json::JsonView;
+use rutile_types::{Charset, Datum, FieldType, MysqlType, Time};
 
 use crate::encoding::{packed_time, put_be, put_decimal, put_le};
 use crate::json;

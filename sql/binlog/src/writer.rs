@@ -1,8 +1,8 @@
 //! Encodes the events of a file.
 
 use rutile_error::Result;
-use rutile_expr::types::Datum;
-use rutile_expr::types::gtid::{GtidSet, SourceId};
+use rutile_types::Datum;
+use rutile_types::gtid::{GtidSet, SourceId};
 
 use crate::encoding::{put_le, put_packed, put_short};
 use crate::event::{

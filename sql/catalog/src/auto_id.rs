@@ -13,16 +13,16 @@ use std::sync::{Arc, LazyLock};
 use dashmap::DashMap;
 use futures::future::BoxFuture;
 use rutile_client::{Client, Transaction, TxnOptions};
-use rutile_expr::{Datum, FieldType};
-use rutile_proto::ids::ClusterId;
-use tokio::sync::Mutex;
-
-use crate::Catalog;
 use rutile_cluster::auto_increment::sequence::{Sequence, decode_bound, encode_bound, key};
 use rutile_cluster::auto_increment::{CounterId, Demand, Series, try_commit};
 use rutile_error::{Error, Result};
+use rutile_proto::ids::ClusterId;
 use rutile_schema::model::{AUTO_ID_CACHE, ColumnInfo, TableId, TableInfo};
 use rutile_schema::table::{Handle, index};
+use rutile_types::{Datum, FieldType};
+use tokio::sync::Mutex;
+
+use crate::Catalog;
 
 /// Size of the first range of row ids. Each further range is twice as large, up to `ROW_IDS_MAX`.
 const ROW_IDS_MIN: u64 = 16;

@@ -14,9 +14,9 @@ use rutile_auth::SecurityContext;
 use rutile_client::Snapshot;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
-use rutile_expr::types::TimeZone;
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::{InfoSchema, TableInfo};
+use rutile_types::TimeZone;
 
 use crate::{Catalog, gc, meta};
 

@@ -54,7 +54,7 @@ impl TimestampUuids {
 }
 
 impl ShortUuids for TimestampUuids {
-    fn next(&self) -> rutile_expr::Result<u64> {
+    fn next(&self) -> rutile_error::Result<u64> {
         let mut size = 1;
         if let Some(batch) =
             self.batch.lock().as_mut().filter(|batch| batch.received.elapsed() < BATCH_AGE_MAX)
@@ -66,7 +66,7 @@ impl ShortUuids for TimestampUuids {
         }
         // The lock is not held meanwhile, because threads that waited for it could occupy all workers.
         let mut values =
-            self.request(size).map_err(|error| rutile_expr::Error::internal(error.to_string()))?;
+            self.request(size).map_err(|error| rutile_error::Error::internal(error.to_string()))?;
         let value = values.pop_front().expect("a batch is not empty");
         *self.batch.lock() = Some(Batch { values, size, received: Instant::now() });
         Ok(value)

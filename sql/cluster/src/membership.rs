@@ -26,9 +26,9 @@ use futures::future::BoxFuture;
 use rutile_base::clock;
 use rutile_client::{Client, TxnMode, TxnOptions};
 use rutile_error::{Error, Result};
-use rutile_expr::SystemZone;
 use rutile_proto::ids::{LeaseId, Timestamp};
 use rutile_proto::release::Release;
+use rutile_types::SystemZone;
 use tokio::sync::watch;
 
 use crate::metadata_lock::{Audience, RegisteredServer, ServerLocks};

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use rutile_expr::SqlMode;
-use rutile_expr::types::field_type::Family;
+use rutile_types::SqlMode;
+use rutile_types::field_type::Family;
 
 use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::{Catalog, publishing_changes};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::types::Collation;
 use rutile_parser::ast::{AlterDatabase, CreateDatabase, DatabaseOptions, DropDatabase};
 use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId};
 use rutile_schema::types;
+use rutile_types::Collation;
 
 use super::definition::{create_table, foreign_key};
 use super::{job, program};

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use rutile_catalog::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::func::time::unit::Interval;
-use rutile_expr::types::time::zone::UNIX_SECONDS_MAX;
-use rutile_expr::{Collation, Datum, Expr, FieldType, registry};
+use rutile_expr::{Expr, registry};
 use rutile_parser::ast::{
-    self, AlterEvent, CreateEvent, EventSchedule, EventStatus, IntervalUnit, ObjectName, ProgramKind,
+    self, AlterEvent, CreateEvent, EventSchedule, EventStatus, ObjectName, ProgramKind,
 };
 use rutile_planner::binder::bind_constant;
 use rutile_schema::model::event::{EventInfo, Schedule};
 use rutile_schema::model::program::ProgramDetail;
 use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, ProgramKey, StoredProgram};
+use rutile_types::time::interval::{Interval, IntervalUnit};
+use rutile_types::time::zone::UNIX_SECONDS_MAX;
+use rutile_types::{Collation, Datum, FieldType};
 
 use super::logging;
 use super::program::{check_may_change, check_name, check_variable_types, new_program};

@@ -203,9 +203,9 @@ fn warning(kind: &'static str, database: &str, name: &str, exits: Result<BTreeSe
 
 #[cfg(test)]
 mod tests {
-    use rutile_expr::types::Collation;
     use rutile_parser::ast::DataAccess;
     use rutile_schema::model::program::{ProgramDetail, RoutineInfo};
+    use rutile_types::Collation;
 
     use super::*;
 

@@ -5,9 +5,10 @@ use std::ops::RangeInclusive;
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::types::geometry::{SpatialSystems, Srs, SrsDefinition, sql_error};
 use rutile_parser::ast::{SrsAction, SrsStatement};
 use rutile_schema::model::{CatalogChange, InfoSchema, TableInfo, TableKey};
+use rutile_spatial::Srs;
+use rutile_types::geometry::{SpatialSystems, SrsDefinition, sql_error};
 
 use super::logging;
 
@@ -94,7 +95,7 @@ fn check_unique(srid: u32, new: &SrsDefinition, systems: &SpatialSystems) -> Res
         })
     };
     let is_same =
-        |a: &str, b: &str| rutile_expr::Collation::Utf8mb3GeneralCi.equal(a.as_bytes(), b.as_bytes());
+        |a: &str, b: &str| rutile_types::Collation::Utf8mb3GeneralCi.equal(a.as_bytes(), b.as_bytes());
     for (_, other) in systems.definitions().iter().filter(|(other, _)| **other != srid) {
         if is_same(&new.name, &other.name) {
             return duplicate(new.name.clone(), "SRS_NAME");

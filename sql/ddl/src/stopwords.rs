@@ -6,9 +6,9 @@ use std::sync::Arc;
 use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::types::MysqlType;
 use rutile_schema::model::{Stopwords, TableInfo};
 use rutile_schema::table::row::{decode_row, handle_of_row_key, row_range};
+use rutile_types::MysqlType;
 
 /// Maximum number of rows in a stopword table, whose words become part of a table definition.
 const STOPWORDS_MAX: usize = 10_000;

@@ -15,11 +15,9 @@ use rutile_client::Transport;
 use rutile_client::TransportError;
 use rutile_client::TxnMode;
 use rutile_expr::EvalContext;
-use rutile_expr::types::Collation;
-use rutile_expr::types::Datum;
-use rutile_expr::types::FieldType;
 use rutile_proto::ids::StoreId;
 use rutile_proto::ids::{ClusterId, Timestamp};
+use rutile_types::{Collation, Datum, FieldType};
 use tokio_util::sync::CancellationToken;
 
 use rutile_auth::AccountName;
@@ -84,7 +82,7 @@ impl Environment for NoServer {
         None
     }
 
-    fn previous_warnings(&self) -> Vec<rutile_expr::context::Warning> {
+    fn previous_warnings(&self) -> Vec<rutile_error::Warning> {
         Vec::new()
     }
 

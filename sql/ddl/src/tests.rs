@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::Collation;
-use rutile_expr::{EvalContext, SqlMode};
+use rutile_catalog::display::show_create;
+use rutile_error::Result;
+use rutile_expr::EvalContext;
+use rutile_parser::ParseOptions;
+use rutile_parser::ast::Statement;
+use rutile_parser::parse_one;
+use rutile_schema::model::TableInfo;
+use rutile_types::{Collation, SqlMode};
 
 use super::alter::alter_table;
 use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{comment, create_table};
 use crate::test_context;
-use rutile_catalog::display::show_create;
-use rutile_error::Result;
-use rutile_parser::ParseOptions;
-use rutile_parser::ast::Statement;
-use rutile_parser::parse_one;
-use rutile_schema::model::TableInfo;
 
 fn build(sql: &str) -> Result<TableInfo> {
     match parse_one(sql.as_bytes(), ParseOptions::default())?.statement {
@@ -32,7 +32,7 @@ fn show_create_table_matches_mysql() {
         let (sql, expected) = block.trim_end().split_once('\n').expect("a statement and its expected output");
         let table = build(sql).unwrap_or_else(|error| panic!("{sql}\n{error}"));
         assert_eq!(
-            show_create::table("d", &table, table.auto_increment, &rutile_expr::TimeZone::utc()),
+            show_create::table("d", &table, table.auto_increment, &rutile_types::TimeZone::utc()),
             expected,
             "{sql}"
         );
@@ -88,7 +88,7 @@ fn long_comments_are_truncated_or_rejected() {
 }
 
 fn show(table: &TableInfo) -> String {
-    show_create::table("test", table, 0, &rutile_expr::TimeZone::utc())
+    show_create::table("test", table, 0, &rutile_types::TimeZone::utc())
 }
 
 fn altered(table: &TableInfo, actions: &str) -> Result<TableInfo> {
@@ -117,7 +117,7 @@ fn auto_random_is_shown_in_comments() {
         "CREATE TABLE t (id BIGINT AUTO_RANDOM(6, 54) PRIMARY KEY) AUTO_RANDOM_BASE = 70 PRE_SPLIT_REGIONS = 2",
     );
     let show = |table: TableInfo| {
-        show_create::table("test", &table, table.auto_increment, &rutile_expr::TimeZone::utc())
+        show_create::table("test", &table, table.auto_increment, &rutile_types::TimeZone::utc())
     };
     let shown = show(table.expect("a table"));
     assert!(shown.contains("`id` bigint NOT NULL /*T![auto_rand] AUTO_RANDOM(6, 54) */,"), "{shown}");

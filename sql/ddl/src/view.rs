@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
-use rutile_expr::types::Collation;
+use rutile_types::Collation;
 
 use rutile_auth::AccountName;
 use rutile_base::checkpoint::checkpoint;

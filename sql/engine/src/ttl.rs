@@ -17,10 +17,10 @@ use rutile_cluster::tasks::ClusterTask;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_executor::dml::expire::{self, ExpiredKeys};
-use rutile_expr::TimeZone;
 use rutile_parser::ast::quote_name;
 use rutile_planner::plan::dml::ExpiredRows;
 use rutile_schema::model::{InfoSchema, TableId, TableInfo, TableKey, TtlInfo};
+use rutile_types::TimeZone;
 use tokio_util::task::TaskTracker;
 
 use crate::instance::Instance;

@@ -11,6 +11,9 @@
 mod generate;
 mod kv;
 pub mod panic;
+mod warning;
+
+pub use warning::{Warning, WarningLevel};
 
 /// The result type of the SQL layer.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

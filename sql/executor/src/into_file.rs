@@ -7,16 +7,15 @@ use std::path::{Path, PathBuf};
 
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
-use rutile_expr::array;
-use rutile_expr::types::{Charset, FieldType, MysqlType, format};
+use rutile_error::{Error, Result};
+use rutile_parser::ast::LoadFormat;
+use rutile_planner::plan::SchemaRef;
+use rutile_types::{Charset, FieldType, MysqlType, array, format};
 use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncWriteExt, BufWriter};
 
 use crate::confinement;
 use crate::context::{ResultRows, StatementContext};
-use rutile_error::{Error, Result};
-use rutile_parser::ast::LoadFormat;
-use rutile_planner::plan::SchemaRef;
 
 /// Characters that have a special meaning after the escape character.
 const ESCAPE_CHARS: &[u8] = b"ntrb0ZN";

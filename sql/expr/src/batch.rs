@@ -4,10 +4,10 @@ use arrow::array::{Array, BooleanArray};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
+use rutile_error::Result;
+use rutile_types::array::from_arrays;
 
-use crate::array::from_arrays;
 use crate::context::EvalContext;
-use crate::error::Result;
 use crate::expr::Expr;
 
 /// Returns the rows that satisfy all predicates. Each predicate is evaluated only on the rows that passed the

@@ -4,12 +4,13 @@
 //! Sibling nested paths are expanded one after another: while one fills its columns, those of the others are
 //! NULL.
 
+use rutile_error::{Error, Result};
+use rutile_types::field_type::Family;
+use rutile_types::json::{Json, JsonPath, JsonView, scalar};
+use rutile_types::{Collation, Datum, FieldType, MysqlType};
+
 use crate::context::EvalContext;
 use crate::convert::assignment::{AssignTarget, assign};
-use crate::error::{Error, Result};
-use crate::types::field_type::Family;
-use crate::types::json::{Json, JsonPath, JsonView, scalar};
-use crate::types::{Collation, Datum, FieldType, MysqlType};
 
 /// `path COLUMNS (…)`.
 #[derive(Debug, Clone, PartialEq)]

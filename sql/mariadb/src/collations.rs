@@ -1,6 +1,6 @@
 //! Maps the collations that only MariaDB has to the nearest ones of the same character set.
 
-use rutile_expr::{Charset, Collation};
+use rutile_types::{Charset, Collation};
 
 use super::rewrite::Rewrite;
 

@@ -1,8 +1,8 @@
 //! Column definitions: their types, defaults and attributes.
 
-use rutile_expr::Charset;
 use rutile_parser::ast::quote_name;
 use rutile_parser::lexer::Tok;
+use rutile_types::Charset;
 
 use super::collations::charset_of;
 use super::rewrite::{Origin, Rewrite, Span};

@@ -2,11 +2,11 @@
 
 use std::ops::Deref;
 
-use rutile_expr::{Charset, SqlMode};
 use rutile_parser::ParseOptions;
 use rutile_parser::lexer::{Lexer, MarkupKind};
 pub(super) use rutile_parser::text::editor::Span;
 use rutile_parser::text::editor::TokenEditor;
+use rutile_types::{Charset, SqlMode};
 
 /// The origin of a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

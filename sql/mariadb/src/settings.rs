@@ -1,7 +1,7 @@
 //! Session settings, and the statements with which a dump sets up a replica.
 
-use rutile_expr::SqlMode;
 use rutile_parser::lexer::Tok;
+use rutile_types::SqlMode;
 
 use super::rewrite::Rewrite;
 

@@ -194,7 +194,7 @@ fn maps_collations_and_modes() {
         (609, "utf8mb4_myanmar_ci", "utf8mb4_0900_ai_ci"),
         (45, "utf8mb4_general_ci", "utf8mb4_general_ci"),
     ] {
-        assert_eq!(collation(name).map(rutile_expr::Collation::name), Some(expected));
+        assert_eq!(collation(name).map(rutile_types::Collation::name), Some(expected));
         assert_eq!(collation_by_id(id), collation(name));
     }
     assert_eq!(

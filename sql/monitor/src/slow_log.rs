@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rutile_expr::types::TimeZone;
+use rutile_types::TimeZone;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Execution;

@@ -7,7 +7,7 @@
 use std::num::NonZeroU32;
 use std::ops::Range;
 
-use rutile_expr::Charset;
+use rutile_types::Charset;
 
 use crate::extension;
 use crate::options::ParseOptions;

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use rutile_expr::{Charset, SqlMode};
+use rutile_types::{Charset, SqlMode};
 
 use crate::name_case::NameCase;
 

@@ -4,7 +4,8 @@
 use rutile_base::memory::CountingAllocator;
 use rutile_error::Error;
 use rutile_error::Result;
-use rutile_expr::types::Charset;
+use rutile_types::Charset;
+use rutile_types::time::interval::IntervalUnit;
 
 use super::ast::*;
 use super::*;
@@ -341,9 +342,13 @@ fn prints_expressions_as_mysql_does() {
 #[test]
 fn syntax_tree_counts_against_the_quota() {
     let memory = std::sync::Arc::new(rutile_base::MemoryTracker::with_quota(1 << 20));
-    let eval = rutile_expr::EvalContext { memory, ..rutile_expr::EvalContext::default() };
-    let parse_list =
-        |items: usize| eval.interruptible(|| parse(&format!("DO 1{}", ",1".repeat(items)))).err();
+    let killed = Default::default();
+    let parse_list = |items: usize| {
+        rutile_base::checkpoint::interruptible(&killed, &memory, || {
+            parse(&format!("DO 1{}", ",1".repeat(items)))
+        })
+        .err()
+    };
     assert_eq!(parse_list(10_000), None);
     assert_eq!(parse_list(200_000).map(|error| error.code()), Some(8175));
 }

@@ -5,12 +5,12 @@ use std::collections::HashMap;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
-use rutile_expr::{Charset, SqlMode};
 use rutile_mariadb::{Context, Report};
 use rutile_parser::ast::quote_name as quoted;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::TableName;
 use rutile_transfer::remote::{client_error, error_code, literal};
+use rutile_types::{Charset, SqlMode};
 
 use super::scope::is_one_of;
 use super::source::{Flavor, SESSION_SETUP, Source, read_error, text};

@@ -15,9 +15,9 @@
 
 use std::sync::{Arc, LazyLock};
 
-use rutile_expr::types::{Collation, FieldType, MysqlType};
 use rutile_parser::NameCase;
 use rutile_parser::ast::ViewAlgorithm;
+use rutile_types::{Collation, FieldType, MysqlType};
 
 use super::model::ColumnDefault;
 use super::model::ColumnId;

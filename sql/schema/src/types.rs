@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use rutile_expr::EvalContext;
-use rutile_expr::types::field_type::{
-    DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, LENGTH_UNSPECIFIED, VECTOR_DIMENSIONS_DEFAULT,
-    VECTOR_DIMENSIONS_MAX,
-};
-use rutile_expr::types::{Charset, Collation, FieldType, MysqlType};
+use rutile_types::decimal::{DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX};
+use rutile_types::field_type::{LENGTH_UNSPECIFIED, VECTOR_DIMENSIONS_DEFAULT, VECTOR_DIMENSIONS_MAX};
+use rutile_types::{Charset, Collation, FieldType, MysqlType};
 
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{DataType, TypeName};

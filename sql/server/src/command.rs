@@ -8,7 +8,6 @@ use mysql_common::constants::{CapabilityFlags, StatusFlags};
 use rutile_base::Reservation;
 use rutile_engine::session::{OkInfo, StatementRequest};
 use rutile_error::{Error, Result};
-use rutile_expr::types::Datum;
 use rutile_monitor::status::Counter;
 use rutile_parser::ast::Statement;
 use rutile_parser::lexer::Lexer;
@@ -16,6 +15,7 @@ use rutile_parser::text::charset::to_utf8;
 use rutile_parser::text::shape::Shape;
 use rutile_parser::{ParseOptions, Parsed};
 use rutile_planner::plan::{DerivedParam, OutputColumn};
+use rutile_types::Datum;
 
 use super::codec::PayloadReader;
 use super::handshake::{HandshakeResponse, decode_name};

@@ -15,7 +15,7 @@ use rutile_engine::replica::Applier;
 use rutile_engine::session::Session;
 use rutile_error::Error;
 use rutile_error::panic::panic_error;
-use rutile_expr::types::Charset;
+use rutile_types::Charset;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

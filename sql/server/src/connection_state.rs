@@ -9,8 +9,8 @@ use rutile_base::Reservation;
 use rutile_engine::session::Session;
 use rutile_error::Error;
 use rutile_executor::context::RowCursor;
-use rutile_expr::types::Charset;
 use rutile_planner::plan::SchemaRef;
+use rutile_types::Charset;
 
 use super::Shared;
 use super::packet::PacketIo;

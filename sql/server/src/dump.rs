@@ -9,18 +9,18 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rutile_binlog::service::{BinlogReader, EventBatch, FIRST_OFFSET};
 use rutile_binlog::{Event, dump, kind};
+use rutile_engine::instance::replicas::ReplicaRegistration;
+use rutile_engine::session::replication::DumpSettings;
 use rutile_error::{Error, Result};
-use rutile_expr::types::gtid::GtidSet;
+use rutile_types::gtid::GtidSet;
 
 use super::codec::PayloadReader;
 use super::packet::PacketIo;
 use super::response::write_end;
 use crate::connection_state::Conn;
 use crate::error::{ConnectionError, ExchangeError};
-use rutile_binlog::service::{BinlogReader, EventBatch, FIRST_OFFSET};
-use rutile_engine::instance::replicas::ReplicaRegistration;
-use rutile_engine::session::replication::DumpSettings;
 
 /// Request flag: end with an EOF packet instead of waiting for more events.
 const NON_BLOCKING: u16 = 0x01;

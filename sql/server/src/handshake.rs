@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
+use rutile_error::{Error, Result};
+use rutile_types::{Charset, Collation};
 
 use super::auth::NONCE_BYTES;
 use super::codec::PayloadReader;
-use rutile_error::{Error, Result};
-use rutile_expr::types::{Charset, Collation};
 
 /// The server's capabilities, apart from TLS and compression.
 pub const SERVER_CAPABILITIES: CapabilityFlags = CapabilityFlags::from_bits_truncate(

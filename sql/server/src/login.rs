@@ -20,8 +20,8 @@ use rutile_engine::session::Login;
 use rutile_engine::session::outage::Exemption;
 use rutile_engine::variables::{lookup, value_in};
 use rutile_error::{Error, Result};
-use rutile_expr::types::Charset;
 use rutile_monitor::audit::Event;
+use rutile_types::Charset;
 use tokio::sync::Semaphore;
 
 use super::auth::{NONCE_BYTES, decrypt_password, native_verify, random_nonce};

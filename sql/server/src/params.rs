@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use mysql_common::constants::ColumnType;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Charset, Datum, Decimal, Duration, MysqlType, Time};
-
-use super::codec::PayloadReader;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::DerivedParam;
+use rutile_types::field_type::Family;
+use rutile_types::{Charset, Datum, Decimal, Duration, MysqlType, Time};
+
+use super::codec::PayloadReader;
 
 /// A parameter's type as the client bound it.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -351,7 +351,7 @@ pub fn decode_long_data(payload: &Bytes) -> Result<(u32, usize, &[u8])> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rutile_expr::types::FieldType;
+    use rutile_types::FieldType;
 
     fn params(count: usize) -> Signature<'static> {
         Signature { count, derived: &[] }

@@ -1,18 +1,18 @@
 //! Response packets: OK, ERR, EOF and column definitions.
 
 use mysql_common::constants::{CapabilityFlags, ColumnFlags, ColumnType, StatusFlags};
+use rutile_engine::session::{OkInfo, StateChange};
+use rutile_error::Error;
 use rutile_expr::result_metadata::{
     MEDIUM_TEXT_BYTES_MAX, Metadata, Origin, TEXT_BYTES_MAX, display_bytes, display_chars,
 };
-use rutile_expr::types::{Charset, Collation, MysqlType};
+use rutile_planner::plan::OutputColumn;
+use rutile_planner::plan::schema::KeyFlags;
+use rutile_types::{Charset, Collation, MysqlType};
 
 use super::codec::{put_lenenc_bytes, put_lenenc_int};
 use super::packet::PacketIo;
 use super::resultset::put_text;
-use rutile_engine::session::{OkInfo, StateChange};
-use rutile_error::Error;
-use rutile_planner::plan::OutputColumn;
-use rutile_planner::plan::schema::KeyFlags;
 
 /// The collation ID of non-text columns.
 const BINARY_COLLATION_ID: u16 = 63;

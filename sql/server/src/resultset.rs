@@ -8,13 +8,13 @@ use arrow::array::{
 };
 use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Float64Type, Int64Type, UInt64Type, i256};
 use arrow::record_batch::RecordBatch;
-use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
-use rutile_expr::types::{Charset, Duration, MysqlType, Time, TimeZone, number};
-
-use super::codec::{put_lenenc_bytes, put_lenenc_int};
 use rutile_error::{Error, Result};
 use rutile_executor::operator::scan::point_read::{PointCell, PointRead, PointRow};
 use rutile_planner::plan::OutputColumn;
+use rutile_types::field_type::NOT_FIXED_DECIMALS;
+use rutile_types::{Charset, Duration, MysqlType, Time, TimeZone, number};
+
+use super::codec::{put_lenenc_bytes, put_lenenc_int};
 
 /// The encoding of result rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -332,7 +332,7 @@ fn put_string_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
         Cells::Text(array, charset) => put_text(out, array.value(row), *charset),
         Cells::Bytes(array) => put_lenenc_bytes(out, array.value(row)),
         Cells::Json(array, charset) => {
-            put_text(out, &rutile_expr::types::json::to_string(array.value(row)), *charset)
+            put_text(out, &rutile_types::json::to_string(array.value(row)), *charset)
         }
         Cells::Enum(array, elems, charset) => {
             let index = array.value(row) as usize;
@@ -509,7 +509,7 @@ fn float_text(value: f64, decimals: u8) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use rutile_expr::types::FieldType;
+    use rutile_types::FieldType;
 
     use super::*;
 
@@ -581,9 +581,7 @@ mod tests {
     fn enums_sets_bits_and_nulls() {
         let elems = vec!["a".to_owned(), "b".to_owned(), "c".to_owned()];
         let ty = |tp| {
-            FieldType::new(tp)
-                .with_collation(rutile_expr::types::Collation::DEFAULT)
-                .with_elems(elems.clone())
+            FieldType::new(tp).with_collation(rutile_types::Collation::DEFAULT).with_elems(elems.clone())
         };
         let array: ArrayRef = Arc::new(UInt64Array::from(vec![Some(0), Some(3), None]));
         assert_eq!(text(ty(MysqlType::Enum), array.clone()), ["", "c", "NULL"]);

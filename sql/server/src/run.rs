@@ -8,6 +8,13 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
+use rutile_engine::session::{OkInfo, QueryResult, ResultSet, StatementRequest};
+use rutile_engine::session::{ProcedureResult, ResultSink};
+use rutile_engine::variables::SessionSettings;
+use rutile_error::{Error, Result};
+use rutile_executor::context::{LocalFileRequest, LocalFiles, ResultRows, RowBuffer, StatementContext};
+use rutile_parser::ast::Statement;
+use rutile_planner::plan::{Schema, SchemaRef};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -17,13 +24,6 @@ use super::response::{write_column, write_end, write_eof, write_ok};
 use super::resultset::{BatchWriter, RowFormat, normalize};
 use crate::connection_state::{Conn, Cursor};
 use crate::error::ConnectionError;
-use rutile_engine::session::{OkInfo, QueryResult, ResultSet, StatementRequest};
-use rutile_engine::session::{ProcedureResult, ResultSink};
-use rutile_engine::variables::SessionSettings;
-use rutile_error::{Error, Result};
-use rutile_executor::context::{LocalFileRequest, LocalFiles, ResultRows, RowBuffer, StatementContext};
-use rutile_parser::ast::Statement;
-use rutile_planner::plan::{Schema, SchemaRef};
 
 type ConnResult<T> = std::result::Result<T, ConnectionError>;
 
@@ -347,7 +347,7 @@ async fn next_batch(
 struct RowSender {
     schema: SchemaRef,
     format: RowFormat,
-    charset: Option<(rutile_expr::types::Charset, u16)>,
+    charset: Option<(rutile_types::Charset, u16)>,
     sent: u64,
     capabilities: CapabilityFlags,
 }
@@ -414,7 +414,7 @@ impl RowSender {
         io: &mut PacketIo,
         batch: &RecordBatch,
         rows: std::ops::Range<usize>,
-        zone: &rutile_expr::TimeZone,
+        zone: &rutile_types::TimeZone,
     ) -> std::io::Result<Result<()>> {
         let schema: &Schema = &self.schema;
         let normalized = match normalize(batch, &schema.columns, zone) {

@@ -20,10 +20,10 @@ use rutile_engine::instance::gc_holds::HoldKind;
 use rutile_engine::instance::gc_report::GcReport;
 use rutile_engine::instance::{Instance, VERSION};
 use rutile_engine::replica;
-use rutile_expr::SystemZone;
 use rutile_health::{Finding, Severity, checks};
 use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
 use rutile_proto::ids::Timestamp;
+use rutile_types::SystemZone;
 
 /// Number of statement latency buckets merged into one `/metrics` bucket.
 const BUCKETS_MERGED: usize = 10;

@@ -1,27 +1,30 @@
 //! Computes table statistics from a row sample. This module does no I/O.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::{HashMap};
-use std::collections::hash_map::{Entry};
-use std::sync::{Arc};
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
 
+use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rand::rngs::{StdRng};
-use rutile_error::{Result};
-use rutile_expr::{EvalContext};
-use rutile_expr::index_key::{self, KeyPart};
-use rutile_expr::row::{Cell, RowView};
-use rutile_expr::types::{Datum};
-use rutile_expr::types::field_type::{Family};
+use rutile_error::Result;
+use rutile_expr::EvalContext;
 use rutile_schema::model::{ColumnId, ColumnInfo, HandleKind, IndexInfo, TableInfo};
-use rutile_schema::statistics::model::{Bucket, ColumnStats, Histogram, IndexStats, KEY_BYTES_MAX, MysqlHistogram, Quantile, TableStats, TopValue, encode_key};
-use rutile_schema::table::constraint::{origin_default};
-use rutile_schema::table::index_kind::{spatial};
-use rutile_schema::table::{row};
+use rutile_schema::statistics::model::{
+    Bucket, ColumnStats, Histogram, IndexStats, KEY_BYTES_MAX, MysqlHistogram, Quantile, TableStats,
+    TopValue, encode_key,
+};
+use rutile_schema::table::constraint::origin_default;
+use rutile_schema::table::index_kind::spatial;
+use rutile_schema::table::row;
+use rutile_types::Datum;
+use rutile_types::field_type::Family;
+use rutile_types::index_key::{self, KeyPart};
+use rutile_types::row::{Cell, RowView};
 
-use super::distinct::{FREQUENT_OCCURRENCES_MIN};
-use super::{mysql_histogram};
-use super::sample::{RowSample};
+use super::distinct::FREQUENT_OCCURRENCES_MIN;
+use super::mysql_histogram;
+use super::sample::RowSample;
 
 /// Maximum number of frequent (TopN) values per column.
 const TOP_MAX: usize = 64;
@@ -438,11 +441,11 @@ fn truncate_value(value: Datum) -> Datum {
 mod tests {
     use rutile_base::MemoryTracker;
     use rutile_client::KvPair;
-    use rutile_expr::types::FieldType;
     use rutile_proto::ids::Timestamp;
     use rutile_schema::model::TableId;
     use rutile_schema::system_schema;
     use rutile_schema::table::Handle;
+    use rutile_types::FieldType;
 
     use super::super::store::StoredStats;
     use super::*;
@@ -470,7 +473,7 @@ mod tests {
         let cells: Vec<(i64, &Datum)> =
             table.columns[1..].iter().map(|column| column.id.0).zip(&values).collect();
         let mut value = Vec::new();
-        rutile_expr::row::encode(&cells, &mut value);
+        rutile_types::row::encode(&cells, &mut value);
         KvPair { key: row::row_key(table.id, &Handle::from_i64(id)), value: value.into() }
     }
 

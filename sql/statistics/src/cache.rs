@@ -15,14 +15,14 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use rutile_base::memory;
 use rutile_client::Client;
-
-use super::store::{
-    self, AnalysisSummary, BATCH_TABLES_MAX, StatsWrite, StoredStats, TableCounts, TableRecord, Update,
-};
 use rutile_error::{Error, Result};
 use rutile_schema::model::{IndexInfo, TableDelta, TableId, TableInfo};
 use rutile_schema::statistics::TableStats;
 use rutile_schema::statistics::model::IndexStats;
+
+use super::store::{
+    self, AnalysisSummary, BATCH_TABLES_MAX, StatsWrite, StoredStats, TableCounts, TableRecord, Update,
+};
 
 /// Approximate memory of an analysis and the statistics built from it, as a multiple of its encoded size.
 const MEMORY_FACTOR: usize = 5;
@@ -522,8 +522,8 @@ mod tests {
     use rand::SeedableRng;
     use rand::rngs::StdRng;
     use rand::seq::SliceRandom;
-    use rutile_expr::types::Collation;
     use rutile_schema::model::{IndexId, TableKind};
+    use rutile_types::Collation;
 
     use super::*;
 

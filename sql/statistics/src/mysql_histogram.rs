@@ -1,8 +1,8 @@
 //! Histograms in MySQL's JSON format, for `information_schema.COLUMN_STATISTICS`.
 
 use base64::Engine;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_types::field_type::Family;
+use rutile_types::{Datum, FieldType, MysqlType};
 use serde_json::{Value, json};
 
 use super::sample::RowSample;

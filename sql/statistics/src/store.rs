@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_client::{Client, ScanOptions, Snapshot, Transaction, TxnMode, TxnOptions};
-use rutile_expr::types::{Datum, Decimal, Duration, Time};
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
+use rutile_types::{Datum, Decimal, Duration, Time};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -293,7 +293,7 @@ fn column(id: ColumnId, stats: &ColumnStats) -> StoredColumn {
 }
 
 impl StoredColumn {
-    fn stats(&self, ty: &rutile_expr::types::FieldType) -> Option<ColumnStats> {
+    fn stats(&self, ty: &rutile_types::FieldType) -> Option<ColumnStats> {
         let keyed = |stored: &StoredValue| -> Option<(Datum, Vec<u8>)> {
             let value = stored.datum()?;
             let key = encode_key(&value, ty)?;

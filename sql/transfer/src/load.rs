@@ -7,8 +7,8 @@ use futures::StreamExt;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use parking_lot::Mutex;
-use rutile_expr::types::geometry::GeometryType;
 use rutile_parser::ast::quote_name as quoted;
+use rutile_spatial::GeometryType;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 

@@ -156,8 +156,8 @@ async fn work_off_backlog(index: &VectorIndex, client: &Client) {
 
 #[cfg(test)]
 mod tests {
-    use rutile_expr::types::Collation;
     use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId, TableKind};
+    use rutile_types::Collation;
     use tokio::sync::OnceCell;
 
     use super::*;

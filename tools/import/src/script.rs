@@ -1,20 +1,23 @@
 //! Runs the statements of a MySQL dump in order. Rows are loaded concurrently on separate connections.
 
-use std::path::{Path};
-use std::sync::{Arc};
+use std::path::Path;
+use std::sync::Arc;
 
-use mysql_async::{Conn};
-use mysql_async::prelude::{Queryable};
-use rutile_expr::{Charset, SqlMode};
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
 use rutile_mariadb::{DumpTranslator, SESSION_SETUP};
-use rutile_parser::{ParseOptions};
+use rutile_parser::ParseOptions;
 use rutile_parser::lexer::{Lexer, Tok, VERSION_NUMBER};
-use rutile_parser::text::editor::{TokenEditor};
+use rutile_parser::text::editor::TokenEditor;
 use rutile_transfer::error::{Error, Result};
-use rutile_transfer::load::{CHUNK_BYTES, PendingLoads, TRIGGERS_OFF, TableLoad, TableName, column_encodings, connect_like, disable_triggers, statement};
-use rutile_transfer::remote::{client_error};
+use rutile_transfer::load::{
+    CHUNK_BYTES, PendingLoads, TRIGGERS_OFF, TableLoad, TableName, column_encodings, connect_like,
+    disable_triggers, statement,
+};
+use rutile_transfer::remote::client_error;
+use rutile_types::{Charset, SqlMode};
 
-use super::{Import};
+use super::Import;
 use super::sql_reader::{DumpItem, SqlReader};
 use super::values::{ParsedRow, row};
 

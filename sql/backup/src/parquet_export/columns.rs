@@ -12,8 +12,8 @@ use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Float32Type, TimeUnit, UInt64Type};
 use chrono::{NaiveDate, NaiveTime};
 use rutile_error::Result;
-use rutile_expr::array::DatumReader;
-use rutile_expr::types::{Datum, FieldType, MysqlType, Time, format};
+use rutile_types::array::DatumReader;
+use rutile_types::{Datum, FieldType, MysqlType, Time, format};
 
 /// Maximum precision of the decimals of DuckDB and Spark. DuckDB reads wider ones as `DOUBLE`.
 const DECIMAL_PRECISION_MAX: u32 = 38;
@@ -90,7 +90,7 @@ fn vector_elements(vector: &Datum) -> Vec<Option<f32>> {
 #[cfg(test)]
 mod tests {
     use arrow::datatypes::{Date32Type, TimestampMicrosecondType};
-    use rutile_expr::array::array_from_datums;
+    use rutile_types::array::array_from_datums;
 
     use super::*;
 

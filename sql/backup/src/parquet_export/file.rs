@@ -11,9 +11,9 @@ use parquet::file::properties::WriterProperties;
 use rutile_client::KvPair;
 use rutile_error::Result;
 use rutile_expr::EvalContext;
-use rutile_expr::store_plan::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
 use rutile_schema::model::{HandleKind, TableInfo};
 use rutile_schema::table::constraint::origin_default;
+use rutile_types::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
 
 use super::columns::{convert, output_type};
 use crate::backup_error;
@@ -122,7 +122,7 @@ fn rows_per_batch(columns: &[ScanColumn]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use rutile_expr::{Datum, FieldType, MysqlType};
+    use rutile_types::{Datum, FieldType, MysqlType};
 
     use super::*;
 

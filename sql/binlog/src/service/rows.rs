@@ -13,11 +13,11 @@ use rutile_base::spill::SpillFile;
 use rutile_client::{ScanOptions, Snapshot, TxnScanner, clock};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
-use rutile_expr::types::Datum;
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::{IndexInfo, TableId, TableInfo};
 use rutile_schema::table::index_kind;
 use rutile_schema::table::row::{self, Handle};
+use rutile_types::Datum;
 
 use super::tables::LoggedTable;
 use crate::{EventWriter, RowChange};

@@ -3,8 +3,6 @@
 
 use std::sync::Arc;
 
-use crate::TableMap;
-use ahash::AHashMap;
 use rutile_catalog::{Catalog, meta};
 use rutile_client::Snapshot;
 use rutile_error::Result;
@@ -12,6 +10,9 @@ use rutile_schema::model::{
     CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableEntry, TableId, TableInfo,
 };
 use rutile_schema::table::row;
+
+use crate::TableMap;
+use ahash::AHashMap;
 
 /// Number of cached descriptions at which the cache starts over.
 const DESCRIBED_MAX: usize = 16_384;
@@ -118,8 +119,8 @@ impl LoggedTables {
 
 #[cfg(test)]
 mod tests {
-    use rutile_expr::types::Collation;
     use rutile_schema::model::TableKind;
+    use rutile_types::Collation;
 
     use super::*;
 

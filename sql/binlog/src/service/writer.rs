@@ -7,9 +7,9 @@ use parking_lot::RwLock;
 use rutile_client::{Snapshot, clock};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
-use rutile_expr::types::gtid::GtidSet;
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::LoggedStatement;
+use rutile_types::gtid::GtidSet;
 use tokio::sync::mpsc;
 
 use super::appender::{Append, Publication};

@@ -1,15 +1,14 @@
 //! Formats columns and table options as MySQL does, for SHOW COLUMNS, SHOW CREATE TABLE and
 //! `information_schema`.
 
-use rutile_expr::TimeZone;
-use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
-use rutile_expr::types::{Collation, FieldType, MysqlType};
 use rutile_parser::ast::quote_name;
 use rutile_parser::extension::Extension;
 use rutile_schema::model::partition::PartitionInput;
 use rutile_schema::model::{
     AUTO_ID_CACHE, ColumnDefault, ColumnInfo, IndexColumnInfo, IndexInfo, IndexKind, Partitioning, TableInfo,
 };
+use rutile_types::field_type::NOT_FIXED_DECIMALS;
+use rutile_types::{Collation, FieldType, MysqlType, TimeZone};
 
 /// Returns the bare type name, such as `int` or `varchar`.
 pub fn data_type(ty: &FieldType) -> &'static str {
@@ -45,7 +44,7 @@ pub fn data_type(ty: &FieldType) -> &'static str {
         MysqlType::Enum => "enum",
         MysqlType::Set => "set",
         MysqlType::Json => "json",
-        MysqlType::Geometry => rutile_expr::types::geometry::type_name(ty.geometry),
+        MysqlType::Geometry => rutile_types::field_type::geometry_type_name(ty.geometry),
         MysqlType::Vector => "vector",
     }
 }

@@ -2,10 +2,6 @@
 
 use std::fmt::Write;
 
-use rutile_expr::types::{FieldType, Time};
-use rutile_expr::{SqlMode, SystemZone, TimeZone};
-
-use super::describe::{column_type, quote};
 use rutile_parser::ast::{
     DataAccess, EventStatus, ParameterMode, ProgramKind, Statement, TriggerEvent, TriggerTiming, quote_name,
 };
@@ -14,6 +10,9 @@ use rutile_parser::{consumed_text, parse_one};
 use rutile_schema::model::StoredProgram;
 use rutile_schema::model::event::{EventInfo, Schedule};
 use rutile_schema::model::program::{ProgramDetail, RoutineInfo, TriggerInfo};
+use rutile_types::{FieldType, SqlMode, SystemZone, Time, TimeZone};
+
+use super::describe::{column_type, quote};
 
 /// Returns the CREATE statement of a stored program. `table` is the table of a trigger and is ignored for
 /// other programs. Names are quoted according to `quoting`.
@@ -185,9 +184,9 @@ fn event_clauses(event: &EventInfo, comment: &str, system_zone: &SystemZone) -> 
 
 #[cfg(test)]
 mod tests {
-    use rutile_expr::types::Collation;
     use rutile_parser::ParseOptions;
     use rutile_schema::model::program::ParameterInfo;
+    use rutile_types::Collation;
 
     use super::*;
 

@@ -2,13 +2,6 @@
 
 use std::fmt::Write;
 
-use rutile_expr::TimeZone;
-use rutile_expr::types::{Charset, Collation, MysqlType};
-
-use super::describe::{
-    column_type, default_clause, extension_option, on_update_clause, quote, table_options,
-};
-use super::show_partitions;
 use rutile_error::Result;
 use rutile_parser::ast::{Statement, quote_name};
 use rutile_parser::extension::Extension;
@@ -16,6 +9,12 @@ use rutile_schema::model::{
     ColumnInfo, DatabaseInfo, FullTextParser, IndexInfo, IndexKind, TableInfo, VectorMetric, ViewInfo,
 };
 use rutile_schema::table::foreign_key;
+use rutile_types::{Charset, Collation, MysqlType, TimeZone};
+
+use super::describe::{
+    column_type, default_clause, extension_option, on_update_clause, quote, table_options,
+};
+use super::show_partitions;
 
 /// Returns the CREATE TABLE statement of a table. `next_auto_id` is the next AUTO_INCREMENT value, or 0 or 1
 /// if none has been allocated. TIMESTAMP defaults are shown in `zone`.
@@ -109,7 +108,7 @@ pub fn view(
 }
 
 /// Returns the statement that creates a spatial reference system if its SRID is not in use.
-pub fn spatial_system(srid: u32, definition: &rutile_expr::types::geometry::SrsDefinition) -> String {
+pub fn spatial_system(srid: u32, definition: &rutile_types::geometry::SrsDefinition) -> String {
     let name = quote(&definition.name);
     let wkt = quote(&definition.wkt);
     let mut sql =

@@ -57,29 +57,31 @@ pub mod timeline;
 pub mod ttl_jobs;
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use bytes::{Bytes};
-use futures::future::{BoxFuture};
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_auth::{Account, AccountName, AccountSet};
-use rutile_base::{Reservation};
+use rutile_base::Reservation;
 use rutile_client::{Client, ReadView, ScanOptions, Snapshot, Transaction};
-use rutile_cluster::auto_increment::{sequence};
+use rutile_cluster::auto_increment::sequence;
 use rutile_cluster::records::{decode, encode, id_at, id_key, update};
 use rutile_error::{Error, Result};
-use rutile_expr::types::geometry::{SpatialSystems};
-use rutile_parser::{NameCase};
-use rutile_proto::{codec};
-use rutile_proto::ids::{Timestamp};
-use rutile_proto::key::{KeyRange};
-use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo};
-use rutile_schema::model::binding::{Bindings};
+use rutile_parser::NameCase;
+use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
+use rutile_schema::model::binding::Bindings;
 use rutile_schema::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
-use rutile_schema::model::resource_group::{ResourceGroups};
-use rutile_schema::model::variables::{StoredVariables};
+use rutile_schema::model::resource_group::ResourceGroups;
+use rutile_schema::model::variables::StoredVariables;
+use rutile_schema::model::{
+    CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo,
+};
+use rutile_types::geometry::SpatialSystems;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde::de::{DeserializeOwned};
-use serde_json::{Value};
+use serde_json::Value;
 
 use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
 

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Catalog, system_zone};
 use rutile_error::Result;
-use rutile_expr::types::Collation;
 use rutile_schema::model::variables::StoredVariables;
 use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo};
+use rutile_types::Collation;
+
+use super::{Catalog, system_zone};
 
 /// IDs below this value are reserved for bootstrap.
 const FIRST_USER_ID: i64 = 100;

@@ -28,6 +28,7 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, try_join};
 use parking_lot::{Mutex, RwLock};
 use rutile_auth::AccountSet;
+use rutile_base::stage::ExecutionStage;
 use rutile_base::supervisor;
 use rutile_client::{Client, TxnOptions};
 use rutile_cluster::auto_increment::Counters;
@@ -38,7 +39,6 @@ use rutile_cluster::schema_use::{OlderUsers, SchemaPin, SchemaUsers, Transaction
 use rutile_cluster::{liveness, registry};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
-use rutile_expr::ExecutionStage;
 use rutile_parser::NameCase;
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::binding::Bindings;

@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use rutile_base::stage::{ExecutionStage, StageGuard};
 use rutile_cluster::registry::ServerEntry;
 use rutile_cluster::schema_use::OlderUsers;
 use rutile_error::{Error, Result};
-use rutile_expr::{ExecutionStage, StageGuard};
 use rutile_schema::model::TableId;
 
 use super::Catalog;

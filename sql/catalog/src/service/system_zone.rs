@@ -9,10 +9,10 @@ use std::sync::Arc;
 use rutile_client::{Client, Snapshot, Transaction};
 use rutile_cluster::registry;
 use rutile_error::{Error, Result};
-use rutile_expr::SystemZone;
 use rutile_proto::release::Release;
 use rutile_schema::model::CatalogChange;
 use rutile_schema::model::variables::StoredVariables;
+use rutile_types::SystemZone;
 
 use crate::meta::schema_diff::SchemaDiff;
 use crate::meta::{self, Meta};

@@ -37,9 +37,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
+use rutile_base::stage::ExecutionStage;
 use rutile_client::Client;
 use rutile_error::{Error, Result};
-use rutile_expr::ExecutionStage;
 use rutile_schema::model::lock::{LockKey, LockMode, LockRequest};
 use rutile_schema::model::{InfoSchema, TableChange};
 use serde::{Deserialize, Serialize};

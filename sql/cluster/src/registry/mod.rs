@@ -56,7 +56,7 @@ pub struct ServerEntry {
     /// Whether the server's system clock is so far off that object stores may refuse its signatures.
     #[serde(default)]
     pub has_wrong_clock: bool,
-    /// The [time zone of the process](rutile_expr::SystemZone::of_process). Release 0.5 does not write it.
+    /// The [time zone of the process](rutile_types::SystemZone::of_process). Release 0.5 does not write it.
     #[serde(default)]
     pub time_zone: Option<String>,
     /// The `memory-limit` of the process. Release 0.5 does not write it.

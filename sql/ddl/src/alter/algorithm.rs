@@ -5,12 +5,13 @@
 //! rebuilds the table is classified as in MySQL, regardless of how Rutile performs it. One that leaves the rows as they are
 //! may be cheaper than in MySQL. See "Online DDL Operations" in the MySQL manual.
 
-use super::AlteredTable;
 use rutile_error::{Error, Result};
-use rutile_expr::types::{Charset, FieldType, MysqlType};
 use rutile_parser::ast::AlterAction;
 use rutile_schema::model::job::DdlAlgorithm;
 use rutile_schema::model::{ColumnId, ColumnInfo};
+use rutile_types::{Charset, FieldType, MysqlType};
+
+use super::AlteredTable;
 
 /// Raises the algorithm to the one with which MySQL changes the converted columns. It depends on the final indexes.
 pub fn classify_conversions(altered: &mut AlteredTable) {

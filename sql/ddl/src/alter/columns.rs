@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use rutile_expr::convert::assignment::implicit_default;
-use rutile_expr::types::{FieldType, MysqlType};
+use rutile_types::{FieldType, MysqlType};
 
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;

@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::types::{Charset, Collation};
 use rutile_parser::ast::{
     AlterAction, CheckDef, ColumnPosition, IndexDef, KeyKind, TableConstraint, TableOption,
 };
@@ -21,6 +20,7 @@ use rutile_planner::binder::session_dependent_columns;
 use rutile_schema::model::job::DdlAlgorithm;
 use rutile_schema::model::{ColumnId, IndexId, SchemaState, TableInfo, engine};
 use rutile_schema::types;
+use rutile_types::{Charset, Collation};
 
 use self::conditions::Conditions;
 use self::indexes::{

@@ -5,7 +5,6 @@ use std::ops::Range;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::OnBadValue;
-use rutile_expr::types::FieldType;
 use rutile_parser::ast::{AlterAction, PartitionAction, PartitionDef, PartitionMethod, PartitionNames};
 use rutile_planner::binder::{bind_router, partition_key};
 use rutile_schema::model::job::DdlAlgorithm;
@@ -14,6 +13,7 @@ use rutile_schema::model::partition::{
     PartitionDeclaration, PartitionInfo, PartitionInput, PartitionValues, Partitioning,
 };
 use rutile_schema::model::{ColumnId, TableInfo};
+use rutile_types::FieldType;
 
 use super::AlteredTable;
 use crate::definition::partition;

@@ -10,7 +10,6 @@ use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_client::{Client, ScanOptions, TxnMode, TxnOptions};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::row::{Cell, RowView};
 use rutile_parser::ast::{ObjectName, PartitionAction, PartitionNames};
 use rutile_planner::binder::bind_router;
 use rutile_schema::model::lock::{LockMode, LockRequest};
@@ -20,6 +19,7 @@ use rutile_schema::table::index::restored_parts;
 use rutile_schema::table::row;
 use rutile_statistics::store::TableCounts;
 use rutile_statistics::worker::carry_over;
+use rutile_types::row::{Cell, RowView};
 
 use super::base_table;
 use crate::alter::auto_increment;

@@ -10,15 +10,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_client::{KvPair, ScanOptions, TxnMode, TxnOptions};
-use rutile_expr::types::Datum;
-use rutile_proto::key::KeyRange;
-
-use crate::job_context::progress::ProgressTracker;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_proto::key::KeyRange;
 use rutile_schema::model::{IndexId, IndexInfo, TableInfo};
 use rutile_schema::table::index::IndexEntry;
 use rutile_schema::table::{index, index_kind, row};
+use rutile_types::Datum;
+
+use crate::job_context::progress::ProgressTracker;
 
 /// Rows per transaction.
 const BATCH_ROWS: usize = 256;

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use prost::Message as _;
 use rutile_client::CoprRequest;
 use rutile_expr::EvalContext;
-use rutile_expr::array::DatumReader;
-use rutile_expr::store_plan::scan::{ScanColumn, ScanColumnSource, ScanSource, ScanSpec};
-use rutile_expr::store_plan::{StorePlan, wire};
-use rutile_expr::types::{Datum, FieldType};
+use rutile_operators::store_plan::{StorePlan, wire};
 use rutile_proto::copr;
+use rutile_types::array::DatumReader;
+use rutile_types::scan::{ScanColumn, ScanColumnSource, ScanSource, ScanSpec};
+use rutile_types::{Datum, FieldType};
 
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::sort::{Chunk, ChunkBuilder};

@@ -4,9 +4,9 @@
 //! part of all stored values: it may take high bits that the counter has not reached, but not give it any.
 
 use rutile_error::{Error, Result};
-use rutile_expr::types::MysqlType;
 use rutile_parser::ast::{ColumnDef, ColumnOption, TableOption};
 use rutile_schema::model::{AutoRandom, ColumnDefault, ColumnInfo, PRE_SPLIT_REGIONS, TableInfo};
+use rutile_types::MysqlType;
 
 const SHARD_BITS_DEFAULT: u64 = 5;
 const SHARD_BITS_MAX: u64 = 15;

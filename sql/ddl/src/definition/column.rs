@@ -2,9 +2,9 @@
 
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
-use rutile_expr::types::time::parse::{DateRules, parse_datetime};
-use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType, MysqlType, Time};
-use rutile_expr::{EvalContext, OnBadValue, SqlMode};
+use rutile_expr::{EvalContext, OnBadValue};
+use rutile_types::time::parse::{DateRules, parse_datetime};
+use rutile_types::{Charset, Collation, Datum, Decimal, FieldType, MysqlType, SqlMode, Time};
 
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ColumnDef, ColumnOption, DataType, Expr, Function, Literal, TypeName, UnaryOp};

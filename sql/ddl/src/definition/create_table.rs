@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::{Collation, MysqlType};
+use rutile_types::{Collation, MysqlType};
 
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};

@@ -1,7 +1,8 @@
 //! Validation and stored text of the expressions in table definitions.
 
-use rutile_expr::types::time::parse::{DateRules, parse_datetime};
-use rutile_expr::{Collation, Datum, EvalContext, Expr, registry};
+use rutile_expr::{EvalContext, Expr, registry};
+use rutile_types::time::parse::{DateRules, parse_datetime};
+use rutile_types::{Collation, Datum};
 
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Expr as E;
@@ -190,7 +191,7 @@ pub fn stored(owner: ExprOwner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalCo
         });
     }
     for name in functions(expr) {
-        if rutile_expr::agg::is_aggregate(&name) {
+        if rutile_types::function_names::is_aggregate(&name) {
             return Err(Error::InvalidGroupFunction);
         }
         let is_builtin = rutile_expr::registry::exists(&name);

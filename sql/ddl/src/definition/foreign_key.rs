@@ -4,13 +4,9 @@
 use std::sync::Arc;
 
 use rutile_base::checkpoint::checkpoint;
-use rutile_expr::Warnings;
-use rutile_expr::context::WarningLevel;
-use rutile_expr::types::FieldType;
-
-use super::index;
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, WarningLevel};
 use rutile_executor::context::StatementContext;
+use rutile_expr::Warnings;
 use rutile_parser::ast::{
     IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind, Reference, ReferentialAction,
 };
@@ -20,6 +16,9 @@ use rutile_schema::model::{
     SchemaState, TableId, TableInfo, TableKey, collated_name,
 };
 use rutile_schema::table::foreign_key::constraint_name;
+use rutile_types::FieldType;
+
+use super::index;
 
 /// A foreign key as declared on a column or as a table constraint.
 #[derive(Clone)]

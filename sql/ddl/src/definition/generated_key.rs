@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use rutile_expr::types::Datum;
+use rutile_types::Datum;
 
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::MysqlType;
-
-use super::index_kind;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
 use rutile_schema::model::{
     ColumnInfo, HandleKind, IndexColumnInfo, IndexId, IndexInfo, IndexKind, SchemaState, TableInfo,
 };
+use rutile_types::MysqlType;
+
+use super::index_kind;
 
 pub const KEYS_MAX: usize = 64;
 const KEY_PARTS_MAX: usize = 16;

@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, WarningLevel};
 use rutile_executor::context::StatementContext;
-use rutile_expr::context::WarningLevel;
-use rutile_expr::types::MysqlType;
 use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
 use rutile_schema::model::{
     ColumnInfo, FullTextOptions, FullTextParser, IndexInfo, IndexKind, Stopwords, TableInfo, VectorMetric,
     VectorOptions,
 };
 use rutile_schema::table::index_kind::spatial;
+use rutile_types::MysqlType;
 
 /// The values that MariaDB allows for the `M` option.
 const VECTOR_M_RANGE: std::ops::RangeInclusive<u64> = 3..=200;

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use rutile_expr::result_metadata::MetadataScope;
-use rutile_expr::types::{Collation, FieldType, MysqlType};
-
-use super::expression::{self, ExprOwner};
-use super::index::FUNCTIONAL;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_expr::result_metadata::MetadataScope;
 use rutile_parser::ast;
 use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
 use rutile_planner::binder::bind_over_columns;
 use rutile_schema::model::{ColumnId, ColumnInfo, GeneratedColumn, IndexInfo};
+use rutile_types::{Collation, FieldType, MysqlType};
+
+use super::expression::{self, ExprOwner};
+use super::index::FUNCTIONAL;
 
 /// Maximum length of a utf8mb4 VARCHAR in characters. Longer strings are TEXT.
 const CHARS_MAX: u32 = 16_383;

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, FieldType, MysqlType, format};
-use rutile_expr::{OnBadValue, SqlMode};
+use rutile_expr::OnBadValue;
 use rutile_parser::ast::{self, PartitionMethod};
 use rutile_planner::binder::{BindContext, bind_constant, bind_router, partition_key};
 use rutile_schema::model::partition::router::{PartitionKey, encode_all, to_datum, value_context};
@@ -15,6 +13,8 @@ use rutile_schema::model::partition::{
     PartitionValues, Partitioning,
 };
 use rutile_schema::model::{ColumnId, TableInfo, engine};
+use rutile_types::field_type::Family;
+use rutile_types::{Datum, FieldType, MysqlType, SqlMode, format};
 
 use super::comment::{self, warn_once};
 use super::{expression, partition_expr};

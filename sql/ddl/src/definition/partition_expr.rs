@@ -2,12 +2,13 @@
 //! "Partitioning Limitations Relating to Functions").
 
 use rutile_expr::Expr;
-use rutile_expr::types::MysqlType;
-use rutile_expr::types::field_type::Family;
+use rutile_types::MysqlType;
+use rutile_types::field_type::Family;
 
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{self, BinaryOp, Expr as E, IntervalUnit, UnaryOp};
+use rutile_parser::ast::{self, BinaryOp, Expr as E, UnaryOp};
 use rutile_schema::model::TableInfo;
+use rutile_types::time::interval::IntervalUnit;
 
 use super::expression;
 

@@ -1,6 +1,6 @@
 //! Table options: those that take effect, and those that are stored only for SHOW CREATE TABLE.
 
-use rutile_expr::SqlMode;
+use rutile_types::SqlMode;
 
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;

@@ -1,7 +1,8 @@
 //! The implicit defaults of `TIMESTAMP NOT NULL` columns while `explicit_defaults_for_timestamp` is off. See "Automatic
 //! Initialization and Updating for TIMESTAMP and DATETIME" in the MySQL manual.
 
-use rutile_expr::{EvalContext, SqlMode};
+use rutile_expr::EvalContext;
+use rutile_types::SqlMode;
 
 use rutile_error::{Error, Result};
 use rutile_schema::model::{ColumnDefault, ColumnInfo};

@@ -4,10 +4,25 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rutile_base::stage::ExecutionStage;
+use rutile_catalog::meta;
+use rutile_catalog::meta::replica::ReplicaAccess;
+use rutile_catalog::service::IdAllocator;
+use rutile_catalog::service::active_changes::ChangeGuard;
+use rutile_catalog::service::leased_locks::LeasedLocks;
 use rutile_client::TxnOptions;
-use rutile_expr::ExecutionStage;
-use rutile_expr::context::Warning;
+use rutile_cluster::metadata_lock::{LockOwner, LockSet, LockWait, Precedence};
+use rutile_cluster::schema_use::OlderUsers;
+use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result, Warning};
+use rutile_executor::context::StatementContext;
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::job::{
+    ControlRequest, DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork,
+};
+use rutile_schema::model::lock::{LockMode, LockRequest};
+use rutile_schema::model::{CatalogChange, ForeignKeyInfo, InfoSchema, TableAccess};
+use rutile_statistics::worker::carry_over;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -22,22 +37,6 @@ use crate::job_context::progress::{ProgressTracker, StopReason};
 use crate::rebuild::online::OnlineRebuild;
 use crate::rebuild::{Copier, online};
 use crate::{backfill, locks, rebuild};
-use rutile_catalog::meta;
-use rutile_catalog::meta::replica::ReplicaAccess;
-use rutile_catalog::service::IdAllocator;
-use rutile_catalog::service::active_changes::ChangeGuard;
-use rutile_catalog::service::leased_locks::LeasedLocks;
-use rutile_cluster::metadata_lock::{LockOwner, LockSet, LockWait, Precedence};
-use rutile_cluster::schema_use::OlderUsers;
-use rutile_error::panic::catch_panic;
-use rutile_error::{Error, Result};
-use rutile_executor::context::StatementContext;
-use rutile_schema::model::job::{
-    ControlRequest, DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork,
-};
-use rutile_schema::model::lock::{LockMode, LockRequest};
-use rutile_schema::model::{CatalogChange, ForeignKeyInfo, InfoSchema, TableAccess};
-use rutile_statistics::worker::carry_over;
 
 /// Number of server failures without progress after which a job is rolled back, or paused if it no longer can be.
 pub const INTERRUPTIONS_MAX: u32 = 5;

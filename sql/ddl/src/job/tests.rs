@@ -6,13 +6,6 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use rutile_expr::types::{Collation, Datum};
-
-use super::stages::{self, definition, has_work};
-use crate::alter;
-use crate::definition::create_table;
-use crate::definition::foreign_key::ForeignKeyContext;
-use crate::test_context;
 use rutile_cluster::schema_use::{OlderUsers, SchemaUsers};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
@@ -20,6 +13,13 @@ use rutile_parser::parse_one;
 use rutile_planner::binder;
 use rutile_schema::model::job::{JobStage, JobWork};
 use rutile_schema::model::{ColumnDefault, ColumnId, IndexId, TableId, TableInfo};
+use rutile_types::{Collation, Datum};
+
+use super::stages::{self, definition, has_work};
+use crate::alter;
+use crate::definition::create_table;
+use crate::definition::foreign_key::ForeignKeyContext;
+use crate::test_context;
 
 fn work(create: &str, alter: &str) -> JobWork {
     let parse = |sql: &str| parse_one(sql.as_bytes(), ParseOptions::default()).expect(sql).statement;

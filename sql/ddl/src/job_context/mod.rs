@@ -7,23 +7,22 @@ pub mod progress;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use rutile_base::{MemoryBudget, MemoryTracker};
-use rutile_client::TxnMode;
-use rutile_expr::context::Warning;
-use rutile_expr::types::{Collation, Datum, FieldType, Locale, SystemZone, TimeZone};
-use rutile_expr::{EvalContext, SqlMode};
-use rutile_vector::VectorIndexes;
-
-use self::progress::ProgressTracker;
 use rutile_auth::{AccountName, SecurityContext};
+use rutile_base::{MemoryBudget, MemoryTracker};
 use rutile_catalog::Catalog;
 use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_catalog::temporary::TemporaryTables;
-use rutile_error::{Error, Result};
+use rutile_client::TxnMode;
+use rutile_error::{Error, Result, Warning};
 use rutile_executor::context::{Effects, ExecutionSettings, StatementContext, StatementTxn};
+use rutile_expr::EvalContext;
 use rutile_planner::context::{Environment, PlanSettings, VariableScope};
 use rutile_schema::model::job::JobSettings;
 use rutile_statistics::Statistics;
+use rutile_types::{Collation, Datum, FieldType, Locale, SqlMode, SystemZone, TimeZone};
+use rutile_vector::VectorIndexes;
+
+use self::progress::ProgressTracker;
 
 /// The server resources that jobs use.
 #[derive(Clone)]

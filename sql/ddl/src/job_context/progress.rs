@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rutile_base::stage::ExecutionStage;
 use rutile_client::Client;
-use rutile_expr::ExecutionStage;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 use tokio::sync::Notify;

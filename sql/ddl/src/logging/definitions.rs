@@ -6,13 +6,12 @@ use std::sync::Arc;
 use rutile_auth::{Account, AccountName};
 use rutile_catalog::display::{programs, show_create};
 use rutile_catalog::service::now_ms;
-use rutile_expr::types::Collation;
-use rutile_expr::{SqlMode, SystemZone, TimeZone};
 use rutile_parser::ast::{ProgramKind, quote_name};
 use rutile_schema::model::program::{ProgramDetail, RoutineInfo};
 use rutile_schema::model::{
     CatalogChange, DatabaseId, InfoSchema, LoggedStatement, StoredProgram, TableId, TableInfo, ViewInfo,
 };
+use rutile_types::{Collation, SqlMode, SystemZone, TimeZone};
 
 use super::UTF8MB4_GENERAL_CI;
 use super::text::StatementText;

@@ -22,13 +22,13 @@ mod text;
 use rutile_auth::AccountName;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
-use rutile_expr::types::{Charset, Collation};
 use rutile_parser::ast::quote_name;
 use rutile_parser::lexer::Tok;
 use rutile_planner::context::VariableScope;
 use rutile_schema::model::{
     CatalogChange, IndexInfo, IndexKind, InfoSchema, LoggedStatement, TableInfo, TableKind,
 };
+use rutile_types::{Charset, Collation};
 
 pub(crate) use self::definitions::without_definer_rights;
 use self::text::StatementText;

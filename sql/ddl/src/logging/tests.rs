@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use rutile_auth::{Account, AccountName, AccountSet, AuthPlugin};
-use rutile_expr::types::Collation;
 use rutile_parser::ast::Statement;
 use rutile_parser::{NameCase, ParseOptions, parse_one};
 use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
+use rutile_types::Collation;
 
 use super::text::StatementText;
 use super::{with_server_definitions, with_statement};

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rutile_client::{KvPair, ScanOptions, Snapshot, Transaction, TxnOptions};
 use rutile_expr::convert::assignment;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, format};
-use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, ValueCharge, Volatility, convert};
+use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, ValueCharge, Volatility, convert};
 use rutile_proto::key::KeyRange;
+use rutile_types::field_type::Family;
+use rutile_types::{Collation, Datum, FieldType, MysqlType, SqlMode, format};
 
 use rutile_catalog::auto_id;
 use rutile_error::{Error, Result};

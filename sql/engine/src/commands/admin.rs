@@ -4,13 +4,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use rutile_expr::types::{Collation, FieldType};
-
-use super::maintenance::check_indexes;
-use super::{Caller, QueryResult, history};
-use crate::instance::kill::KillRequest;
-use crate::runner::Frame;
-use crate::show::{self, ShowResult};
 use rutile_catalog::service::upgrade;
 use rutile_cluster::background_task::BackgroundTask;
 use rutile_ddl::job::control;
@@ -19,6 +12,13 @@ use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::{string, uint};
 use rutile_parser::ast::{Admin, Backup, BackupAction, Kill, ObjectName};
 use rutile_schema::model::TableKind;
+use rutile_types::{Collation, FieldType};
+
+use super::maintenance::check_indexes;
+use super::{Caller, QueryResult, history};
+use crate::instance::kill::KillRequest;
+use crate::runner::Frame;
+use crate::show::{self, ShowResult};
 
 const NOTE_CHARS_MAX: usize = 500;
 

@@ -3,11 +3,6 @@
 
 use std::sync::Arc;
 
-use crate::show::ShowResult;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use rutile_expr::types::{Collation, Datum, FieldType};
-
-use super::{Caller, QueryResult};
 use rutile_error::Result;
 use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::string;
@@ -15,6 +10,12 @@ use rutile_parser::ast::{Analyze, HistogramClause, ObjectName};
 use rutile_schema::model::{ColumnId, TableInfo, TableKind};
 use rutile_statistics::build::HistogramRequests;
 use rutile_statistics::worker;
+use rutile_types::{Collation, Datum, FieldType};
+
+use crate::show::ShowResult;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+
+use super::{Caller, QueryResult};
 
 /// Number of tables that one statement analyzes at a time, so that scanning overlaps with sorting.
 const CONCURRENT_TABLES: usize = 3;

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use rutile_binlog::Event;
+use rutile_binlog::service::{FIRST_OFFSET, Purge};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{cluster, string, uint};
-use rutile_expr::types::Datum;
 use rutile_parser::ast::{BinlogStatement, Show, ShowTarget};
 use rutile_proto::clock::UnclearTime;
 use rutile_proto::ids::Timestamp;
+use rutile_types::Datum;
 
 use super::{Caller, history};
 use crate::instance::replicas::{ListReplicas, ReplicaRegistration};
 use crate::runner::binlog::GTID_EXECUTED;
 use crate::transaction::OpenTransaction;
-use rutile_binlog::service::{FIRST_OFFSET, Purge};
 
 type Row = Vec<Datum>;
 

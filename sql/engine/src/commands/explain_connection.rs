@@ -11,10 +11,10 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::operator::explain;
 use rutile_expr::EvalContext;
-use rutile_expr::types::Datum;
 use rutile_parser::ast;
 use rutile_planner::binder::explain_format;
 use rutile_planner::plan::{ExplainPlan, Format, Plan, Schema};
+use rutile_types::Datum;
 use serde::{Deserialize, Serialize};
 
 use super::{Caller, QueryResult};

@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use rutile_auth::{AccountName, GlobalPrivilege as Global};
+use rutile_binlog::service::DERIVED_VARIABLES;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::types::Datum;
 use rutile_parser::ast::VarScope;
 use rutile_schema::model::lock::LockRequest;
 use rutile_schema::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE};
+use rutile_types::Datum;
 
 use super::{Caller, audit, set, table_locks};
 use crate::instance::Modes;
 use crate::variables::definitions::{Variable, find};
 use crate::variables::layers::Assignment;
 use crate::variables::{VariableValue, VariableValues, canonical_name, lookup, value_by_name};
-use rutile_binlog::service::DERIVED_VARIABLES;
 
 /// The switch of the binary log. The catalog has a flag for it, which RESET PERSIST leaves alone.
 const BINLOG_SWITCH: &str = "rutile_binlog";

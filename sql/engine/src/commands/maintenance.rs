@@ -7,19 +7,11 @@
 use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
-use rutile_expr::array::datum_at;
-use rutile_expr::context::WarningLevel;
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
-use rutile_expr::{Charset, EvalContext};
-
-use super::analyze::{TableMessages, output};
-use super::{Caller, QueryResult, analyze};
-use crate::runner::{StatementRequest, planning};
-use crate::show::ShowResult;
 use rutile_client::ScanOptions;
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, WarningLevel};
 use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::string;
+use rutile_expr::EvalContext;
 use rutile_parser::ast::{
     Admin, AlterTable, MaintenanceOp, ObjectName, PartitionNames, Statement, quote_name,
 };
@@ -29,6 +21,13 @@ use rutile_schema::table::index::index_range;
 use rutile_schema::table::index_kind::{self, EntryBuffer};
 use rutile_schema::table::row;
 use rutile_statistics::build::HistogramRequests;
+use rutile_types::array::datum_at;
+use rutile_types::{Charset, Collation, Datum, FieldType, MysqlType};
+
+use super::analyze::{TableMessages, output};
+use super::{Caller, QueryResult, analyze};
+use crate::runner::{StatementRequest, planning};
+use crate::show::ShowResult;
 
 /// Runs a table maintenance statement other than CHECKSUM TABLE.
 pub(crate) async fn maintain(

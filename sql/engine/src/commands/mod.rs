@@ -38,8 +38,8 @@ use std::sync::Arc;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
 use rutile_expr::OnBadValue;
-use rutile_expr::types::{Datum, FieldType};
 use rutile_parser::ast::{self, ShowTarget, Statement};
+use rutile_types::{Datum, FieldType};
 
 use self::created_names::CreatedNames;
 use self::handler::OpenHandlers;

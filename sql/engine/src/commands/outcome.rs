@@ -1,7 +1,7 @@
 //! Statement results: OK responses, result sets and session state changes.
 
 use mysql_common::constants::StatusFlags;
-use rutile_expr::SqlMode;
+use rutile_types::SqlMode;
 
 use crate::runner::{Frame, ResultSet};
 use crate::transaction::{OpenTransaction, TransactionState};

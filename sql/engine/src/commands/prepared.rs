@@ -9,8 +9,15 @@ use parking_lot::Mutex;
 use rutile_base::checkpoint::interruptible;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::TxnMode;
+use rutile_error::{Error, Result, Warning};
+use rutile_executor::context::{StatementContext, StatementTxn};
 use rutile_expr::ValueCharge;
-use rutile_expr::context::Warning;
+use rutile_monitor::events::{PreparedUse, SessionStatus};
+use rutile_monitor::statements::Summary;
+use rutile_parser::ast::{PrepareSource, SetVar, Statement};
+use rutile_parser::text::shape::Shape;
+use rutile_parser::{ParseOptions, Parsed, parse_first};
+use rutile_planner::plan::{DerivedParam, Schema, SchemaRef};
 
 use super::accounts::grant_tables::GrantDeletion;
 use super::program::call;
@@ -21,14 +28,6 @@ use crate::instance::account_share::UsageGuard;
 use crate::instance::connection::ConnectionHandle;
 use crate::plan_cache::{self, CachedStatement};
 use crate::runner::{Frame, StatementRequest, authorize, past, planning};
-use rutile_error::{Error, Result};
-use rutile_executor::context::{StatementContext, StatementTxn};
-use rutile_monitor::events::{PreparedUse, SessionStatus};
-use rutile_monitor::statements::Summary;
-use rutile_parser::ast::{PrepareSource, SetVar, Statement};
-use rutile_parser::text::shape::Shape;
-use rutile_parser::{ParseOptions, Parsed, parse_first};
-use rutile_planner::plan::{DerivedParam, Schema, SchemaRef};
 
 /// One prepared statement.
 pub struct Prepared {

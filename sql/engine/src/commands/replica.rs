@@ -5,12 +5,12 @@ use rutile_catalog::meta::replica::{self as records, ReplicaAccess};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{string, uint};
-use rutile_expr::types::{Datum, FieldType};
 use rutile_parser::ast::{ReplicaStatement, ShowTarget, SourceOption};
 use rutile_schema::model::InfoSchema;
 use rutile_schema::model::replica::{
     BinlogPosition, Hold, Password, ReplicaJob, ReplicaState, ReplicaStatus, is_system_database,
 };
+use rutile_types::{Datum, FieldType};
 
 use super::Caller;
 use crate::replica::{self, change_job};

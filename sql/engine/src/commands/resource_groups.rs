@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use rutile_auth::Account;
-use rutile_error::{Error, Result};
-use rutile_expr::context::WarningLevel;
+use rutile_error::{Error, Result, WarningLevel};
 use rutile_parser::ast::{GroupAction, ResourceGroupStatement};
 use rutile_schema::model::resource_group::group_key;
 use rutile_schema::model::{CatalogChange, InfoSchema};

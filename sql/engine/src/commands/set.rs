@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use rutile_base::checkpoint::checkpoint;
-use rutile_expr::SqlMode;
-use rutile_expr::context::{Warning, WarningLevel};
-use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType};
+use rutile_ddl::stopwords;
+use rutile_error::{Error, Result, Warning, WarningLevel};
+use rutile_executor::context::{IsolationLevel, StatementContext};
+use rutile_parser::ast;
+use rutile_parser::ast::{Expr, Literal, SetItem, SetTransaction, SetVar, VarScope};
+use rutile_parser::grammar::warnings;
 use rutile_schema::model::resource_group::are_account_limits_enabled;
+use rutile_types::{Charset, Collation, Datum, Decimal, FieldType, SqlMode};
 
 use super::{Caller, globals, privileges, transaction};
 use crate::runner::Frame;
@@ -15,12 +19,6 @@ use crate::variables::layers::Assignment;
 use crate::variables::{
     SessionVariables, VariableValue, check_client_charset, coerce, lookup, value_in, with_dependents,
 };
-use rutile_ddl::stopwords;
-use rutile_error::{Error, Result};
-use rutile_executor::context::{IsolationLevel, StatementContext};
-use rutile_parser::ast;
-use rutile_parser::ast::{Expr, Literal, SetItem, SetTransaction, SetVar, VarScope};
-use rutile_parser::grammar::warnings;
 
 /// Sets the variables that SET NAMES changes.
 pub(crate) fn set_names(variables: &mut SessionVariables, collation: Collation) {

@@ -8,11 +8,11 @@ use rutile_executor::context::StatementContext;
 use rutile_executor::regions::{self, Points, REGIONS_MAX, Target};
 use rutile_executor::system_tables::uint;
 use rutile_expr::EvalContext;
-use rutile_expr::types::{Datum, FieldType};
 use rutile_parser::ast::{SplitPoints, SplitTable};
 use rutile_schema::model::{ColumnId, ColumnInfo, HandleKind, IndexColumnInfo, IndexInfo};
 use rutile_schema::table::constraint::{self, ColumnSlot};
 use rutile_schema::table::{Handle, index};
+use rutile_types::{Datum, FieldType};
 
 use super::{Caller, QueryResult};
 use crate::show::ShowResult;

@@ -4,8 +4,7 @@
 
 use rutile_auth::Privileges;
 use rutile_ddl::mysql_tables;
-use rutile_error::{Error, Result};
-use rutile_expr::context::WarningLevel;
+use rutile_error::{Error, Result, WarningLevel};
 use rutile_parser::ast::{Statement, TableRef};
 
 use crate::runner::Frame;

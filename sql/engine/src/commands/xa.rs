@@ -3,20 +3,19 @@
 use std::sync::Arc;
 
 use rutile_auth::GlobalPrivilege as Global;
-use rutile_expr::context::WarningLevel;
-use rutile_expr::types::{Collation, Datum, FieldType};
+use rutile_catalog::meta::binlog::mark_unlogged;
+use rutile_catalog::service::commit_gate::SchemaGate;
+use rutile_error::{Error, Result, WarningLevel};
+use rutile_executor::context::StatementContext;
+use rutile_parser::ast::{AccountLimit, Xa, XaStartOption, Xid};
+use rutile_schema::system_schema::text;
+use rutile_types::{Collation, Datum, FieldType};
 
 use super::{Caller, QueryResult, transaction};
 use crate::show::ShowResult;
 use crate::transaction::OpenTransaction;
 use crate::transaction::xa::{XaBranch, XaState};
 use crate::xa::AttachedBranch;
-use rutile_catalog::meta::binlog::mark_unlogged;
-use rutile_catalog::service::commit_gate::SchemaGate;
-use rutile_error::{Error, Result};
-use rutile_executor::context::StatementContext;
-use rutile_parser::ast::{AccountLimit, Xa, XaStartOption, Xid};
-use rutile_schema::system_schema::text;
 
 /// The error for a statement that needs a branch when the session has none.
 const NO_BRANCH: Error = Error::XaWrongState { state: "NON-EXISTING" };

@@ -18,15 +18,16 @@ use rutile_base::cpu;
 use rutile_base::redact::UserData;
 use rutile_catalog::meta::event_runs;
 use rutile_catalog::service::now_ms;
+use rutile_ddl::logging;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
-use rutile_expr::TimeZone;
 use rutile_parser::ast::EventStatus;
 use rutile_parser::ast::ProgramKind;
 use rutile_parser::text::secrets::redact_message;
 use rutile_schema::model::event::{EventInfo, Schedule};
 use rutile_schema::model::program::ProgramDetail;
 use rutile_schema::model::{CatalogChange, InfoSchema, ProgramKey, StoredProgram};
+use rutile_types::TimeZone;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
@@ -34,7 +35,6 @@ use crate::instance::Instance;
 use crate::instance::account_share::UsageGuard;
 use crate::session::Session;
 use crate::variables::{lookup, system_zone_in, value_in};
-use rutile_ddl::logging;
 
 /// Interval at which the server's copy of the catalog is checked for changed events.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,9 +1,9 @@
 //! The times at which an event is due.
 
-use rutile_expr::TimeZone;
-use rutile_expr::func::time::unit::Interval;
-use rutile_expr::types::time::zone::UNIX_SECONDS_MAX;
 use rutile_schema::model::event::Schedule;
+use rutile_types::TimeZone;
+use rutile_types::time::interval::Interval;
+use rutile_types::time::zone::UNIX_SECONDS_MAX;
 
 /// Returns the last scheduled time that is not after `now_s` and the first one that is, in Unix seconds.
 ///

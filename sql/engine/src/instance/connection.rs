@@ -8,29 +8,29 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rutile_base::stage::ExecutionStage;
 use rutile_base::{MemoryBudget, MemoryTracker, cpu};
+use rutile_catalog::meta::replica::ReplicaAccess;
+use rutile_catalog::service::leased_locks::LeasedLocks;
 use rutile_client::txn::GrantedLock;
 use rutile_client::{Transaction, TxnPhase, TxnProgress};
+use rutile_cluster::metadata_lock::LockOwner;
+use rutile_executor::context::{ProcessInfo, RowLockInfo, TransactionInfo};
+use rutile_executor::context::{SessionInfo, StatementContext, StatementTxn, TransactionProperties};
 use rutile_executor::system_tables::cluster::ListSessions;
-use rutile_expr::ExecutionStage;
 use rutile_expr::context::UserVars;
-use rutile_expr::types::format;
+use rutile_monitor::events::SessionStatus;
+use rutile_parser::ParseOptions;
+use rutile_parser::ast::RunawayAction;
+use rutile_parser::text::secrets::redact_start;
+use rutile_planner::plan::Plan;
+use rutile_types::format;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use super::logins::{PendingLogin, source_of};
 use super::memory_backstop::StatementMemory;
 use super::resource_groups::Membership;
-use rutile_catalog::meta::replica::ReplicaAccess;
-use rutile_catalog::service::leased_locks::LeasedLocks;
-use rutile_cluster::metadata_lock::LockOwner;
-use rutile_executor::context::{ProcessInfo, RowLockInfo, TransactionInfo};
-use rutile_executor::context::{SessionInfo, StatementContext, StatementTxn, TransactionProperties};
-use rutile_monitor::events::SessionStatus;
-use rutile_parser::ParseOptions;
-use rutile_parser::ast::RunawayAction;
-use rutile_parser::text::secrets::redact_start;
-use rutile_planner::plan::Plan;
 
 /// The user name of a connection that has not logged in.
 pub(super) const UNAUTHENTICATED: &str = "unauthenticated user";

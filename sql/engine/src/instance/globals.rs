@@ -8,19 +8,19 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
+use rutile_binlog::service as binlog;
 use rutile_catalog::Catalog;
 use rutile_catalog::service::definition_limits::{self, DefinitionLimits};
 use rutile_catalog::service::system_zone;
 use rutile_error::Result;
-use rutile_expr::TimeZone;
 use rutile_monitor::slow_log::SlowLogSettings;
 use rutile_schema::model::variables::{PARTIAL_REVOKES, StoredVariables};
+use rutile_types::TimeZone;
 
 use super::{Instance, VERSION, VERSION_COMMENT};
 use crate::config::Config;
 use crate::variables::layers::{Assignment, Layers, activate_pending, configured_values};
 use crate::variables::{VariableValue, VariableValues, system_zone_in, value_by_name};
-use rutile_binlog::service as binlog;
 
 /// The global variables that restrict writes and logins.
 #[derive(Debug, Clone, Copy, Default)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use rutile_expr::IoTarget;
+use rutile_base::stage::IoTarget;
 use rutile_monitor::activity::{Activity, Actor};
 use rutile_monitor::status::{Counter, StatusCounters, TableIoCounts};
 use rutile_schema::model::TableId;

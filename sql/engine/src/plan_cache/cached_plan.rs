@@ -3,12 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::SummaryCache;
-use super::dependencies::{BindingDependency, Conditions, Dependencies};
-use crate::variables::SessionSettings;
 use rutile_executor::context::StatementContext;
 use rutile_executor::operator::scan::point_read::PointRead;
-use rutile_expr::types::Datum;
 use rutile_parser::text::hint_transfer::with_hints_of;
 use rutile_parser::text::shape::Shape;
 use rutile_planner::binder::bind_all_rules;
@@ -17,6 +13,11 @@ use rutile_planner::context::{FastPath, StatisticsSource, TableRules};
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::estimate::are_similar;
 use rutile_planner::plan::explain::{ExplainNode, describe};
+use rutile_types::Datum;
+
+use super::SummaryCache;
+use super::dependencies::{BindingDependency, Conditions, Dependencies};
+use crate::variables::SessionSettings;
 
 /// A plan and the executions that it applies to.
 pub struct CachedPlan {

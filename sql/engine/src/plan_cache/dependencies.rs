@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use crate::variables::SessionSettings;
 use rutile_auth::AccountName;
 use rutile_executor::context::StatementContext;
-use rutile_expr::types::geometry::SpatialSystems;
 use rutile_parser::ParseOptions;
 use rutile_planner::binder::generic::TableLookup;
 use rutile_planner::context::Environment;
@@ -14,6 +12,9 @@ use rutile_planner::plan::{Plan, RoutineUse};
 use rutile_schema::model::binding::plain_digest;
 use rutile_schema::model::{InfoSchema, TableInfo};
 use rutile_statistics::{Statistics, StatsSnapshot};
+use rutile_types::geometry::SpatialSystems;
+
+use crate::variables::SessionSettings;
 
 /// The conditions of one execution.
 pub struct Conditions<'a> {

@@ -25,21 +25,20 @@ use parking_lot::RwLock;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use rutile_base::memory;
-
-use self::cached_plan::CachedPlan;
-use self::dependencies::Conditions;
-use crate::variables::SessionSettings;
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, Warning};
 use rutile_executor::context::StatementContext;
 use rutile_executor::operator::scan::point_read::PointRead;
-use rutile_expr::context::Warning;
-use rutile_expr::types::Datum;
 use rutile_monitor::statements::Summary;
 use rutile_parser::ast::{Insert, InsertSource, IntoClause, SetVar, Statement};
 use rutile_parser::text::shape::{ArgumentKind, Shape};
 use rutile_planner::binder::generic::ShapedText;
 use rutile_planner::plan::Plan;
 use rutile_schema::model::InfoSchema;
+use rutile_types::Datum;
+
+use self::cached_plan::CachedPlan;
+use self::dependencies::Conditions;
+use crate::variables::SessionSettings;
 
 /// Maximum estimated memory of the cache.
 const CACHE_BYTES_MAX: usize = 128 << 20;

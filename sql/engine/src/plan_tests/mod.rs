@@ -8,9 +8,6 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use rutile_expr::types::{Collation, FieldType};
-
-use crate::test_context::context;
 use rutile_error::Result;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast;
@@ -19,6 +16,9 @@ use rutile_planner::binder::plan;
 use rutile_planner::plan::explain::describe;
 use rutile_planner::plan::explain_format::node_rows;
 use rutile_schema::model::{TableId, TableInfo};
+use rutile_types::{Collation, FieldType};
+
+use crate::test_context::context;
 
 pub(crate) fn parse(sql: &str) -> Result<(ast::Statement, usize)> {
     parse_first(sql.as_bytes(), ParseOptions::default()).map(|parsed| (parsed.statement, parsed.params))

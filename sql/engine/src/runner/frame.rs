@@ -6,10 +6,21 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_base::MemoryTracker;
+use rutile_catalog::temporary::TemporaryTables;
 use rutile_client::{Client, Savepoint};
+use rutile_cluster::metadata_lock::LockOwner;
 use rutile_error::Result;
+use rutile_executor::context::{
+    Effects, ExecutionSettings, PastReads, Programs, StatementContext, StatementTxn,
+};
 use rutile_expr::context::{ConnectionInfo, NamedLocks, UserVars, Warnings};
 use rutile_expr::{EvalContext, OnBadValue};
+use rutile_monitor::statements::Summary;
+use rutile_parser::NameCase;
+use rutile_parser::ast::{AssignmentTarget, BodyKind};
+use rutile_planner::plan::Plan;
+use rutile_schema::model::{InfoSchema, StoredProgram, TableId};
+use rutile_types::{Datum, FieldType};
 use tokio_util::sync::CancellationToken;
 
 use super::baseline::PlanVerification;
@@ -19,17 +30,6 @@ use super::{Identity, StatementRequest, TimeLimit};
 use crate::instance::{Instance, VERSION, now_micros};
 use crate::transaction::TransactionState;
 use crate::variables::{SessionSettings, SessionVariables};
-use rutile_catalog::temporary::TemporaryTables;
-use rutile_cluster::metadata_lock::LockOwner;
-use rutile_executor::context::{
-    Effects, ExecutionSettings, PastReads, Programs, StatementContext, StatementTxn,
-};
-use rutile_expr::types::{Datum, FieldType};
-use rutile_monitor::statements::Summary;
-use rutile_parser::NameCase;
-use rutile_parser::ast::{AssignmentTarget, BodyKind};
-use rutile_planner::plan::Plan;
-use rutile_schema::model::{InfoSchema, StoredProgram, TableId};
 
 /// The environment in which a sequence of statements runs: whose privileges apply, which variables are
 /// visible, where diagnostics go, and what cancels them. A session has one frame for the client's statements, and

@@ -9,14 +9,14 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use rutile_auth::{Account, AccountName, AccountSet, GlobalPrivilege as Global, Privileges, SecurityContext};
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, Warning};
 use rutile_executor::into_file;
-use rutile_expr::context::{ServerContext, Warning};
-use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::context::ServerContext;
 use rutile_monitor::status;
 use rutile_planner::context::{Environment, VariableScope};
 use rutile_planner::plan::Plan;
 use rutile_schema::model::binding::Bindings;
+use rutile_types::{Datum, FieldType};
 
 use super::binlog::{GTID_EXECUTED, binlog_variable};
 use super::state::SessionState;
@@ -276,9 +276,9 @@ impl ServerContext for Identity {
         self.session.instance.connection(connection).is_some() || self.session.instance.is_remote(connection)
     }
 
-    fn digest(&self, statement: &str) -> rutile_expr::Result<([u8; 32], String)> {
+    fn digest(&self, statement: &str) -> rutile_error::Result<([u8; 32], String)> {
         let options = self.session.variables.read().derived.parse;
-        rutile_parser::digest(statement.as_bytes(), options).map_err(|error| rutile_expr::Error::Relayed {
+        rutile_parser::digest(statement.as_bytes(), options).map_err(|error| rutile_error::Error::Relayed {
             code: error.code(),
             state: "HY000".to_owned(),
             message: error.to_string(),

@@ -49,9 +49,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_base::{Reservation, cpu};
 use rutile_client::Transaction;
-use rutile_expr::array::datum_at;
-use rutile_expr::context::Warning;
-use rutile_expr::types::{Datum, FieldType};
+use rutile_types::array::datum_at;
+use rutile_types::{Datum, FieldType};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -67,13 +66,14 @@ use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_cluster::metadata_lock::LockSet;
 use rutile_cluster::schema_use::SchemaPin;
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, Warning};
 use rutile_executor::context::{LocalFiles, Output, PastTime, ResultRows, RowBuffer, StatementContext};
 use rutile_executor::writer::reversal::Reversal;
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
-use rutile_planner::binder::{bind_all_rules, is_aggregate};
+use rutile_planner::binder::bind_all_rules;
 use rutile_planner::plan::dml::ExpiredRows;
 use rutile_planner::plan::{Plan, PlanBody, SchemaRef};
+use rutile_types::function_names::is_aggregate;
 
 /// The text, parameters and other inputs that accompany a parsed statement.
 #[derive(Default)]

@@ -10,11 +10,11 @@ use rutile_catalog::history::{History, format_timestamp};
 use rutile_client::Client;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{PastTime, StatementContext};
-use rutile_expr::types::Datum;
 use rutile_planner::binder::evaluate_time;
 use rutile_planner::plan::{AsOf, Plan};
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::{TableInfo, TableKind};
+use rutile_types::Datum;
 
 use super::{Frame, past_access};
 

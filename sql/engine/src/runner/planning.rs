@@ -3,20 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use serde_json::json;
-use tokio_util::sync::CancellationToken;
-
-use super::authorize::check_explain;
-use super::{Runner, Source, StatementRequest};
-use crate::instance::Instance;
-use crate::plan_cache;
-use crate::plan_cache::cached_plan::is_same_plan;
 use rutile_base::checkpoint::UNCHARGED_BYTES_MAX;
 use rutile_base::memory::measure;
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, Warning};
 use rutile_executor::context::StatementContext;
 use rutile_expr::Expr;
-use rutile_expr::context::Warning;
 use rutile_expr::expr::eval::infer_type;
 use rutile_parser::ast::{ExplainTarget, Statement};
 use rutile_parser::{ParseOptions, parse_first, parse_one};
@@ -26,6 +17,14 @@ use rutile_planner::plan::explain_format::tidb_json;
 use rutile_planner::plan::{Plan, PlanBody};
 use rutile_schema::model::{TableId, TableInfo};
 use rutile_statistics::Analysis;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::authorize::check_explain;
+use super::{Runner, Source, StatementRequest};
+use crate::instance::Instance;
+use crate::plan_cache;
+use crate::plan_cache::cached_plan::is_same_plan;
 
 /// Name of the trace table. Queries that read it are not traced.
 const OPTIMIZER_TRACE_TABLE: &str = "OPTIMIZER_TRACE";

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use rutile_client::{ReadFrom, ReadView};
 use rutile_executor::context::IsolationLevel;
 use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
-use rutile_expr::types::Datum;
 use rutile_planner::binder::generic::ShapedText;
 use rutile_planner::context::FastPath;
 use rutile_proto::ids::Timestamp;
+use rutile_types::Datum;
 
 use super::Frame;
 use super::authorize::authorize;

@@ -41,7 +41,7 @@ pub(super) async fn store(
         return Ok(());
     };
     for ((name, column), array) in names.iter().zip(&schema.columns).zip(first.columns()) {
-        let datum = rutile_expr::array::datum_at(array, &column.ty, 0);
+        let datum = rutile_types::array::datum_at(array, &column.ty, 0);
         frame.assign(name, datum, column.ty.clone())?;
     }
     if count > 1 {

@@ -7,8 +7,7 @@ use parking_lot::{Mutex, RwLock};
 use rutile_auth::AccountName;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_catalog::short_uuid::TimestampUuids;
-use rutile_error::{Error, Result};
-use rutile_expr::context::{Warning, WarningLevel};
+use rutile_error::{Error, Result, Warning, WarningLevel};
 use rutile_planner::context::VariableScope;
 use rutile_schema::model::binding::Bindings;
 

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use rutile_auth::AccountName;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
-use rutile_expr::array::datum_at;
-use rutile_expr::types::format::to_text;
 use rutile_parser::ast::quote_name;
+use rutile_types::array::datum_at;
+use rutile_types::format::to_text;
 
 use super::{Login, QueryResult, ResultSet, Session, StatementRequest};
 use crate::instance::Instance;

@@ -27,14 +27,14 @@ use rutile_auth::{AccountName, Grants};
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_catalog::temporary::TemporaryTables;
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, Warning};
 use rutile_executor::context::StatementContext;
-use rutile_expr::context::{UserVars, Warning, Warnings};
-use rutile_expr::types::Collation;
+use rutile_expr::context::{UserVars, Warnings};
 use rutile_monitor::Execution;
 use rutile_monitor::status::Counter;
 use rutile_parser::ast::{ObjectName, Statement};
 use rutile_schema::model::TableInfo;
+use rutile_types::Collation;
 
 use self::named_locks::SessionLocks;
 use crate::commands::audit::Audit;

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use rutile_expr::types::Datum;
-use rutile_expr::{IoTarget, TableIo};
+use rutile_base::stage::{IoTarget, TableIo};
+use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
 use rutile_monitor::Execution;
 use rutile_monitor::status::Counter;
+use rutile_types::Datum;
 
 use super::monitoring::FinishedStatement;
 use super::{OkInfo, Session};
 use crate::plan_cache::CachedStatement;
 use crate::runner::point_read;
-use rutile_executor::operator::scan::point_read::{PointRead, PointRow};
 
 /// The result of a fast-path point get.
 pub struct PointReadResult {

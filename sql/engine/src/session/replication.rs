@@ -7,7 +7,7 @@ use std::time::Duration;
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_catalog::meta::replica::ReplicaAccess;
 use rutile_error::{Error, Result};
-use rutile_expr::types::Datum;
+use rutile_types::Datum;
 
 use super::Session;
 use crate::replica::Applier;

@@ -11,11 +11,11 @@ use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementTxn;
 use rutile_executor::dml::expire::{self, ExpiredKeys, VirtualTime};
-use rutile_expr::Time;
 use rutile_parser::{ParseOptions, parse_one};
 use rutile_planner::binder::bind_rules;
 use rutile_planner::plan::dml::ExpiredRows;
 use rutile_schema::model::TableInfo;
+use rutile_types::Time;
 
 use super::{Login, QueryResult, Session, StatementRequest};
 use crate::instance::Instance;

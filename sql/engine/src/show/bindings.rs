@@ -1,11 +1,11 @@
 //! SHOW BINDINGS, with TiDB's columns.
 
-use rutile_expr::types::Collation;
-
-use super::result::ShowResult;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, string};
 use rutile_schema::model::binding::Binding;
+use rutile_types::Collation;
+
+use super::result::ShowResult;
 
 const TITLES: &str = "Original_sql:text Bind_sql:text Default_db:64 Status:16 Create_time Update_time Charset:64 Collation:64 Source:16 \
                       Sql_digest:64";
@@ -30,7 +30,7 @@ pub fn bindings(global: bool, ctx: &StatementContext) -> ShowResult {
     };
     let mut result = ShowResult::empty(TITLES).with_rows(bindings.entries.iter().map(row).collect());
     for (_, ty) in &mut result.columns[4..6] {
-        *ty = rutile_expr::types::FieldType::datetime(0);
+        *ty = rutile_types::FieldType::datetime(0);
     }
     result
 }

@@ -1,15 +1,15 @@
 //! SHOW COLUMNS, DESCRIBE and SHOW INDEX.
 
-use rutile_expr::types::Datum;
-
-use super::resolve_table;
-use super::result::ShowResult;
 use rutile_catalog::display::describe;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{column_privileges, opt_string, string, uint};
 use rutile_parser::ast::ObjectName;
 use rutile_planner::binder;
+use rutile_types::Datum;
+
+use super::resolve_table;
+use super::result::ShowResult;
 
 /// Lists the columns of a table.
 ///

@@ -2,12 +2,12 @@
 //!
 //! See "HELP Statement" in the MySQL manual for the three forms of the result.
 
-use rutile_expr::func::string::like::Pattern;
-use rutile_expr::types::Collation;
-
-use super::result::ShowResult;
 use rutile_executor::system_tables::help::{CONTENTS, Topic, categories, topics};
 use rutile_executor::system_tables::string;
+use rutile_expr::func::string::like::Pattern;
+use rutile_types::Collation;
+
+use super::result::ShowResult;
 
 /// Returns the help for a LIKE pattern: the text of a single topic, the items of a single category, or a list of the
 /// topics and categories that match.

@@ -1,16 +1,16 @@
 //! ADMIN SHOW DDL JOBS: running DDL jobs and the most recently finished ones. The leading columns match
 //! TiDB's.
 
-use rutile_expr::types::{Datum, FieldType};
-use rutile_proto::ids::Timestamp;
-
-use super::result::ShowResult;
 use rutile_catalog::meta;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, opt_string, string, uint};
+use rutile_proto::ids::Timestamp;
 use rutile_schema::model::SchemaState;
 use rutile_schema::model::job::{DdlJob, JobProgress, ProgressReport};
+use rutile_types::{Datum, FieldType};
+
+use super::result::ShowResult;
 
 /// Default number of finished jobs to show.
 const FINISHED_JOBS_DEFAULT: u64 = 10;

@@ -2,11 +2,6 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{SqlMode, TimeZone};
-
-use super::tables::shown_charset;
-use super::{ShowResult, resolve_database};
 use rutile_auth::Privileges;
 use rutile_catalog::display::programs::create;
 use rutile_error::{Error, Result};
@@ -14,6 +9,10 @@ use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{opt_string, programs, string};
 use rutile_parser::ast::{ObjectName, ProgramKind};
 use rutile_schema::model::StoredProgram;
+use rutile_types::{Datum, FieldType, SqlMode, TimeZone};
+
+use super::tables::shown_charset;
+use super::{ShowResult, resolve_database};
 
 /// The last columns of every listing, in the notation of [`listing`].
 const CREATION_CONTEXT: &str =

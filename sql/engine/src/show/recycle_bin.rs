@@ -1,14 +1,14 @@
 //! SHOW RECYCLEBIN.
 
-use rutile_client::clock::wall_ms;
-use rutile_expr::types::{Datum, FieldType};
-use rutile_proto::ids::Timestamp;
-
-use super::result::ShowResult;
 use rutile_catalog::meta::recycle_bin::BinEntry;
+use rutile_client::clock::wall_ms;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, opt_string, string, uint};
+use rutile_proto::ids::Timestamp;
+use rutile_types::{Datum, FieldType};
+
+use super::result::ShowResult;
 
 const TITLES: &str = "Id:n Db:64 Name:64 Partition_name:64 Kind:16 Operation:32 Dropped Expires Bytes:n";
 

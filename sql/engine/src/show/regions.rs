@@ -7,11 +7,11 @@ use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::regions::{Target, with_prefix};
 use rutile_executor::system_tables::{string, uint};
-use rutile_expr::types::Datum;
 use rutile_parser::ast::RegionScope;
 use rutile_proto::codec;
 use rutile_schema::model::{HandleKind, TableId, TableInfo};
 use rutile_schema::table::{Handle, row};
+use rutile_types::Datum;
 
 use super::result::ShowResult;
 

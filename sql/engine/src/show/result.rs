@@ -1,6 +1,6 @@
 //! Builder for SHOW result sets: columns, rows and the LIKE or WHERE filter.
 
-use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_types::{Datum, FieldType, MysqlType};
 
 use rutile_error::Result;
 use rutile_executor::context::{Output, ResultRows};

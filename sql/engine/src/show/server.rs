@@ -1,17 +1,16 @@
 //! SHOW statements for server state: variables, status, warnings, processes, grants and capabilities.
 
-use rutile_expr::context::WarningLevel;
-use rutile_expr::types::{Datum, FieldType};
-
-use super::result::ShowResult;
 use rutile_auth::{AccountName, Privileges, SecurityContext};
 use rutile_base::units::{ByteSize, ReadableDuration};
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, WarningLevel};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{self, cluster, opt_string, server, string, uint};
 use rutile_parser::ast::{AccountRef, LimitUnit, RunawayAction, ShowTarget, quote_name};
 use rutile_schema::model::engine::canonical_name;
 use rutile_schema::system_schema::text;
+use rutile_types::{Datum, FieldType};
+
+use super::result::ShowResult;
 
 /// Maximum statement length in SHOW PROCESSLIST without FULL, in characters.
 const INFO_LENGTH_MAX: usize = 100;

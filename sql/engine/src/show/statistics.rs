@@ -2,9 +2,6 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::{Datum, FieldType};
-
-use super::result::ShowResult;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, select_tables, string, uint};
@@ -13,6 +10,9 @@ use rutile_planner::binder;
 use rutile_schema::model::{TableInfo, TableKind};
 use rutile_schema::statistics::TableStats;
 use rutile_schema::system_schema::name_collation;
+use rutile_types::{Datum, FieldType};
+
+use super::result::ShowResult;
 
 /// Creates a result whose first two columns are the names of a database and a table.
 fn empty_result(titles: &str, ctx: &StatementContext) -> ShowResult {

@@ -2,11 +2,6 @@
 
 use std::sync::Arc;
 
-use rutile_expr::SqlMode;
-use rutile_expr::types::{Charset, Datum, FieldType};
-
-use super::resolve_table;
-use super::result::ShowResult;
 use rutile_auth::pattern;
 use rutile_catalog::display::{describe, show_create};
 use rutile_catalog::estimate::Detail;
@@ -22,6 +17,10 @@ use rutile_parser::{NameCase, ParseOptions};
 use rutile_planner::binder;
 use rutile_schema::model::{TableInfo, TableKind, is_plain_name};
 use rutile_schema::system_schema::{name_collation, text};
+use rutile_types::{Charset, Datum, FieldType, SqlMode};
+
+use super::resolve_table;
+use super::result::ShowResult;
 
 /// Appends the LIKE pattern to a column title.
 fn title(base: String, pattern: Option<String>) -> String {

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use rutile_client::clock;
-use rutile_expr::types::Datum;
-use rutile_proto::ids::Timestamp;
-
-use super::result::ShowResult;
 use rutile_backup::task::BackupTask;
 use rutile_backup::{BackupSummary, format_utc, format_utc_ms};
+use rutile_client::clock;
 use rutile_cluster::background_task::BackgroundTask;
 use rutile_error::Result;
 use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::{opt_string, string, uint};
+use rutile_proto::ids::Timestamp;
+use rutile_types::Datum;
+
+use super::result::ShowResult;
 
 /// Lists continuous and scheduled backups, followed by the running and most recent tasks of this kind.
 pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResult> {

@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rutile_binlog::service as binlog;
 use rutile_error::{Error, Result};
-use rutile_expr::types::{Datum, SystemZone};
 use rutile_schema::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE, StoredVariables};
+use rutile_types::{Datum, SystemZone};
 
 use super::definitions::{Scopes, Variable, VariableKind};
 use super::{VariableValue, VariableValues, coerce, default_of, lookup, value_by_name, with_dependents};
-use rutile_binlog::service as binlog;
 
 /// The sources of one server's global variables.
 #[derive(Debug, Clone, Default)]

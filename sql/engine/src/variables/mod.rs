@@ -10,17 +10,16 @@ use std::sync::Arc;
 
 use ahash::AHashMap;
 use rutile_client::ReadFrom;
-use rutile_expr::SqlMode;
-use rutile_expr::types::cipher::CipherMode;
-use rutile_expr::types::{Charset, Collation, Datum, FieldType, Locale, SystemZone, TimeZone};
-
-use self::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
 use rutile_error::{Error, Result};
 use rutile_executor::context::IsolationLevel;
 use rutile_parser::{NameCase, ParseOptions};
 use rutile_planner::context::{FastPaths, PlanSettings, VariableScope};
 use rutile_schema::model::engine;
 use rutile_schema::model::variables::SYSTEM_TIME_ZONE;
+use rutile_types::cipher::CipherMode;
+use rutile_types::{Charset, Collation, Datum, FieldType, Locale, SqlMode, SystemZone, TimeZone};
+
+use self::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
 
 /// A variable's value.
 #[derive(Debug, Clone, PartialEq)]

@@ -15,11 +15,17 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::{Reservation, cpu};
+use rutile_catalog::Catalog;
 use rutile_client::{KvPair, ScanOptions, Snapshot, Transaction, TxnScanner};
+use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
-use rutile_expr::types::Datum;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
+use rutile_schema::model::{IndexInfo, TableId, TableInfo, TableKind};
+use rutile_schema::table::index_kind::{self, EntryBuffer};
+use rutile_schema::table::row::PREFIX_LEN;
+use rutile_schema::table::{Handle, Row, row};
+use rutile_types::Datum;
 use tokio::task::JoinHandle;
 
 use super::duplicates::{Duplicates, RowNumbers};
@@ -28,12 +34,6 @@ use super::sort::{Chunk, ChunkBuilder, MergeIterator, SortedSource};
 use super::{Priority, duplicates, publish, spill, try_buffer};
 use crate::context::StatementContext;
 use crate::writer::decode_index_id;
-use rutile_catalog::Catalog;
-use rutile_error::{Error, Result};
-use rutile_schema::model::{IndexInfo, TableId, TableInfo, TableKind};
-use rutile_schema::table::index_kind::{self, EntryBuffer};
-use rutile_schema::table::row::PREFIX_LEN;
-use rutile_schema::table::{Handle, Row, row};
 
 /// Number of rows encoded per batch.
 const BATCH_ROWS: usize = 4096;
@@ -299,7 +299,7 @@ impl BulkLoad {
             }
         }
         self.ctx.effects.record_bulk_load(target.id, self.rows - count);
-        let rows = rutile_expr::IoTarget { table: target.id.0, index: None };
+        let rows = rutile_base::stage::IoTarget { table: target.id.0, index: None };
         self.ctx.eval.stage.count_io(rows, |io| io.inserts += self.rows - count);
         self.ctx.vector_indexes.cluster(target, &self.ctx.client, &self.ctx.cancel).await;
         Ok(LoadOutcome::Done { skipped: count })

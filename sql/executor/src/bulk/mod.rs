@@ -8,7 +8,7 @@ mod publish;
 pub mod sort;
 
 use rutile_base::{MemoryTracker, Reservation, background, cpu};
-use rutile_expr::operator::may_buffer;
+use rutile_operators::memory_pool::may_buffer;
 
 pub use self::publish::is_empty;
 use self::sort::SortedSource;

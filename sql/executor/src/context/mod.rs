@@ -23,9 +23,9 @@ use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::Client;
-use rutile_expr::types::field_type::LENGTH_UNSPECIFIED;
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 use rutile_expr::{EvalContext, Expr};
+use rutile_types::field_type::LENGTH_UNSPECIFIED;
+use rutile_types::{Collation, Datum, FieldType, MysqlType};
 use tokio_util::sync::CancellationToken;
 
 pub use self::effects::{Effects, RowCounts};

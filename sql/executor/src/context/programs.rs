@@ -2,10 +2,10 @@
 
 use futures::future::BoxFuture;
 use rutile_error::Result;
-use rutile_expr::types::Datum;
 use rutile_expr::{Call, Warnings};
 use rutile_schema::model::TableInfo;
 use rutile_schema::model::program::TriggerInfo;
+use rutile_types::Datum;
 
 /// Runs stored programs in the transaction of one statement.
 pub trait Programs: Send + Sync {

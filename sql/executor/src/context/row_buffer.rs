@@ -12,8 +12,8 @@ use arrow::ipc::writer::StreamWriter;
 use arrow::record_batch::RecordBatch;
 use rutile_base::spill::SpillFile;
 use rutile_base::{MemoryTracker, Reservation};
-use rutile_expr::array::from_arrays;
-use rutile_expr::operator::may_buffer;
+use rutile_operators::memory_pool::may_buffer;
+use rutile_types::array::from_arrays;
 
 use rutile_error::{Error, Result};
 

@@ -6,14 +6,14 @@
 //! 2. Skip rows that a join has already produced.
 //! 3. Build and check the new row, and write it and its index entries with `TableWriter`.
 
-use rutile_expr::types::Datum;
+use rutile_error::Result;
+use rutile_planner::plan::{DmlTarget, PhysicalPlan};
+use rutile_schema::table::{Handle, Row, row};
+use rutile_types::Datum;
 
 use super::source::RowSource;
 use crate::key_set::KeySet;
 use crate::operator::ExecContext;
-use rutile_error::Result;
-use rutile_planner::plan::{DmlTarget, PhysicalPlan};
-use rutile_schema::table::{Handle, Row, row};
 
 /// A row of the reader, with the handles of the target rows to modify.
 pub struct Candidate {

@@ -1,10 +1,16 @@
 //! `LOAD {DATA | XML} [LOCAL] INFILE`: inserts the lines of a text file, or the elements of an XML file, as rows.
 
 use bytes::Bytes;
+use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment::implicit_default;
-use rutile_expr::types::charset::printable;
-use rutile_expr::types::{Datum, MysqlType};
-use rutile_expr::{Charset, Collation, EvalContext, Expr, FieldType, ValueCharge};
+use rutile_expr::{EvalContext, Expr, ValueCharge};
+use rutile_parser::ast::{LoadData, LoadTarget};
+use rutile_planner::plan::InsertPlan;
+use rutile_planner::plan::dml::{FieldTarget, LoadSource};
+use rutile_schema::model::{ColumnDefault, ColumnInfo};
+use rutile_schema::table::constraint::{self, ColumnSlot};
+use rutile_types::text::charset::printable;
+use rutile_types::{Charset, Collation, Datum, FieldType, MysqlType};
 use tokio::io::AsyncReadExt;
 
 use super::insert::{Inserter, NewRow};
@@ -12,12 +18,6 @@ use super::load_lines::{Field, FieldLayout, LineReader, ParsedLine};
 use super::load_xml::XmlRowReader;
 use crate::context::{LocalFileReader, StatementContext};
 use crate::into_file::{check_secure_path, os_error_text};
-use rutile_error::{Error, Result};
-use rutile_parser::ast::{LoadData, LoadTarget};
-use rutile_planner::plan::InsertPlan;
-use rutile_planner::plan::dml::{FieldTarget, LoadSource};
-use rutile_schema::model::{ColumnDefault, ColumnInfo};
-use rutile_schema::table::constraint::{self, ColumnSlot};
 
 const READ_SIZE_BYTES: usize = 256 << 10;
 

@@ -4,7 +4,7 @@
 //! the next line terminator, even if that is inside quotes. MySQL does the same, and existing files rely on
 //! it.
 
-use rutile_expr::Charset;
+use rutile_types::Charset;
 
 use rutile_parser::ast::LoadFormat;
 

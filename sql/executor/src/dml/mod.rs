@@ -11,19 +11,19 @@ pub mod source;
 mod triggers;
 pub mod update;
 
-use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, EvalInput, Expr, FieldType};
-
-use crate::context::{Output, StatementContext};
-use crate::operator::ExecContext;
-use crate::operator::subquery::subquery_value;
-use crate::writer::is_row_error;
 use rutile_error::{Error, Result};
+use rutile_expr::{EvalContext, EvalInput, Expr};
 use rutile_parser::ast::TriggerEvent;
 use rutile_planner::plan::DmlTarget;
 use rutile_planner::plan::dml::RowCheck;
 use rutile_schema::model::{ForeignKeyInfo, TableInfo};
 use rutile_schema::table::constraint::{self, ColumnSlot, RowContext};
+use rutile_types::{Datum, FieldType};
+
+use crate::context::{Output, StatementContext};
+use crate::operator::ExecContext;
+use crate::operator::subquery::subquery_value;
+use crate::writer::is_row_error;
 
 /// Returns the outcome of a statement with this result. Before it reports a row's error, it takes the deferred locks
 /// of the earlier rows, because InnoDB would have waited for those first.

@@ -11,21 +11,21 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
 use rutile_client::{LockWait, Savepoint};
-use rutile_expr::array::DatumReader;
-use rutile_expr::{Expr, Warnings};
-
-use crate::context::RowCounts;
-use crate::operator;
-use crate::operator::scan::locking::LockingReader;
-use crate::operator::scan::point_get;
-use crate::operator::{ExecContext, RowStream, filter, limit};
-use crate::writer::is_row_error;
 use rutile_error::{Error, Result};
+use rutile_expr::{Expr, Warnings, batch};
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::physical::PointGet;
 use rutile_planner::plan::{PhysicalNode, PhysicalPlan, SchemaRef};
 use rutile_schema::model::TableInfo;
 use rutile_schema::table::Row;
+use rutile_types::array::DatumReader;
+
+use crate::context::RowCounts;
+use crate::operator;
+use crate::operator::scan::locking::LockingReader;
+use crate::operator::scan::point_get;
+use crate::operator::{ExecContext, RowStream, limit};
+use crate::writer::is_row_error;
 
 /// Maximum number of rows in a chunk.
 pub const CHUNK_ROWS: usize = 1024;
@@ -262,7 +262,7 @@ impl TentativePages {
 
     fn project(&self, mut batch: RecordBatch) -> Result<Vec<Row>> {
         for (exprs, schema) in &self.projections {
-            batch = filter::project(&batch, exprs, schema, &self.ctx.eval)?;
+            batch = batch::project(&batch, exprs, schema, &self.ctx.eval)?;
         }
         Ok(to_rows(&batch, &self.schema))
     }

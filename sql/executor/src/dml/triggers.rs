@@ -2,12 +2,13 @@
 //!
 //! A statement writes a table with triggers row by row, so that each trigger sees exactly the earlier rows' changes.
 
-use crate::context::StatementContext;
 use rutile_error::{Error, Result};
-use rutile_expr::types::Datum;
 use rutile_parser::ast::{TriggerEvent, TriggerTiming};
 use rutile_schema::model::TableInfo;
 use rutile_schema::model::program::TriggerInfo;
+use rutile_types::Datum;
+
+use crate::context::StatementContext;
 
 /// Returns whether the table has a BEFORE trigger for `event`, which may replace a NULL in a NOT NULL column.
 pub(super) fn exist_before(table: &TableInfo, event: TriggerEvent) -> bool {

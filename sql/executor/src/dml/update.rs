@@ -2,10 +2,17 @@
 
 use bytes::Bytes;
 use rutile_client::{KeyLock, LockWait};
+use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::ValueCharge;
-use rutile_expr::operator::working_bytes;
-use rutile_expr::types::Datum;
+use rutile_operators::memory_pool::working_bytes;
+use rutile_parser::ast::TriggerEvent;
+use rutile_planner::plan::physical::PointGet;
+use rutile_planner::plan::{Assignment, InsertValue, PhysicalNode, PhysicalPlan, UpdatePlan};
+use rutile_schema::model::{HandleKind, IndexInfo};
+use rutile_schema::table::constraint::{ColumnSlot, RowContext};
+use rutile_schema::table::{Handle, Row, constraint, index};
+use rutile_types::Datum;
 
 use super::candidates::{Candidate, Candidates};
 use super::source::CHUNK_BYTES;
@@ -16,13 +23,6 @@ use crate::operator::ExecContext;
 use crate::operator::scan::point_get::{self, Guess};
 use crate::writer::TableWriter;
 use crate::writer::cascade::RowChange;
-use rutile_error::{Error, Result};
-use rutile_parser::ast::TriggerEvent;
-use rutile_planner::plan::physical::PointGet;
-use rutile_planner::plan::{Assignment, InsertValue, PhysicalNode, PhysicalPlan, UpdatePlan};
-use rutile_schema::model::{HandleKind, IndexInfo};
-use rutile_schema::table::constraint::{ColumnSlot, RowContext};
-use rutile_schema::table::{Handle, Row, constraint, index};
 
 /// New rows are charged to the memory quota in steps of at least this size.
 const CHARGE_BYTES_MIN: usize = 1 << 20;

@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use parking_lot::Mutex;
-
-use super::scan::partitions;
-use super::{ExecContext, RowStream, filter, prepare};
-use crate::context::{Output, ResultRows};
-use crate::operator;
 use rutile_base::cpu;
 use rutile_error::Result;
 use rutile_expr::EvalContext;
-use rutile_expr::types::Datum;
 use rutile_planner::plan::explain::RuntimeStats;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::{ExplainPlan, PhysicalPlan, Plan, PlanBody};
+use rutile_types::{Datum, array};
+
+use super::scan::partitions;
+use super::{ExecContext, RowStream, prepare};
+use crate::context::{Output, ResultRows};
+use crate::operator;
 
 /// The runtime statistics of one execution, keyed by plan node address.
 #[derive(Debug, Default)]
@@ -192,15 +192,15 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
     let mut builders: Vec<_> = schema
         .columns
         .iter()
-        .map(|column| rutile_expr::array::ColumnBuilder::new(&column.ty, lines.len()))
+        .map(|column| rutile_types::array::ColumnBuilder::new(&column.ty, lines.len()))
         .collect();
     for line in &lines {
         for (builder, cell) in builders.iter_mut().zip(line) {
             builder.push(cell)?;
         }
     }
-    let arrays = builders.iter_mut().map(rutile_expr::array::ColumnBuilder::finish).collect();
-    let batch = filter::batch(&schema.arrow(), arrays, lines.len())?;
+    let arrays = builders.iter_mut().map(rutile_types::array::ColumnBuilder::finish).collect();
+    let batch = array::from_arrays(&schema.arrow(), arrays, lines.len())?;
     Ok(Output::Rows { schema, rows: ResultRows::Batches(vec![batch]) })
 }
 

@@ -8,15 +8,14 @@ use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
-pub use rutile_expr::array::from_arrays as batch;
-pub use rutile_expr::batch::{filter, project};
-use rutile_expr::operator::{row_bytes_max, rows_per_batch, string_bytes};
-use rutile_expr::{EvalContext, Expr};
-
-use super::RowStream;
-use super::datafusion::BATCH_ROWS_MAX;
 use rutile_base::checkpoint::UNCHARGED_BYTES_MAX;
 use rutile_error::{Error, Result};
+use rutile_expr::batch::{filter, project};
+use rutile_expr::{EvalContext, Expr};
+use rutile_types::array::from_arrays;
+use rutile_types::batch_size::{BATCH_ROWS_MAX, row_bytes_max, rows_per_batch, string_bytes};
+
+use super::RowStream;
 
 /// Returns the columns of a batch at `positions`.
 ///
@@ -24,7 +23,7 @@ use rutile_error::{Error, Result};
 ///
 /// Fails if they do not match the schema.
 pub fn select(input: &RecordBatch, positions: &[usize], schema: &SchemaRef) -> Result<RecordBatch> {
-    batch(
+    from_arrays(
         schema,
         positions.iter().map(|position| input.column(*position).clone()).collect(),
         input.num_rows(),
@@ -148,7 +147,7 @@ pub(super) fn append_to_copies(
         for column in &appended {
             columns.push(if rows == count { ArrayRef::clone(column) } else { take(column, &range(), None)? });
         }
-        batch(&schema, columns, rows)
+        from_arrays(&schema, columns, rows)
     };
     futures::stream::iter((0..count).step_by(step).map(part)).boxed()
 }
@@ -163,7 +162,7 @@ mod tests {
     #[test]
     fn batch_is_split_when_result_exceeds_quota() {
         let schema = Arc::new(Schema::new(vec![Field::new("a", DataType::Int64, false)]));
-        let input = batch(&schema, vec![Arc::new(Int64Array::from_iter_values(0..100))], 100).unwrap();
+        let input = from_arrays(&schema, vec![Arc::new(Int64Array::from_iter_values(0..100))], 100).unwrap();
         let compute = |limit: usize| {
             move |part: &RecordBatch| {
                 if part.num_rows() > limit { Err(Error::MemoryQuotaExceeded) } else { Ok(part.clone()) }

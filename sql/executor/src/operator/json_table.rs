@@ -5,17 +5,17 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::array::{ColumnBuilder, datum_at};
-use rutile_expr::types::Datum;
-use rutile_expr::types::json::JsonView;
-use rutile_expr::{EvalContext, OnBadValue};
-
-use super::datafusion::BATCH_ROWS_MAX;
-use super::{ExecContext, RowStream, filter};
-use crate::operator;
 use rutile_error::{Error, Result};
+use rutile_expr::{EvalContext, OnBadValue};
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::PhysicalJsonTable;
+use rutile_types::Datum;
+use rutile_types::array::{ColumnBuilder, datum_at};
+use rutile_types::batch_size::BATCH_ROWS_MAX;
+use rutile_types::json::JsonView;
+
+use super::{ExecContext, RowStream, filter};
+use crate::operator;
 
 /// Number of rows between checks for cancellation.
 const KILL_CHECK_ROWS: usize = 1024;

@@ -5,15 +5,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr};
-
-use super::{ExecContext, RowStream, demand};
-use crate::context::StatementContext;
 use rutile_error::{Error, Result};
+use rutile_expr::{EvalContext, Expr};
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::logical::LimitClause;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
+use rutile_types::Datum;
+
+use super::{ExecContext, RowStream, demand};
+use crate::context::StatementContext;
 
 /// The number of rows to skip and the number to return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -26,17 +26,17 @@ use datafusion_execution::TaskContext;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use rutile_client::ReadView;
-use rutile_expr::operator as datafusion;
-use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr};
-use rutile_proto::ids::Timestamp;
-
-use crate::context::{IsolationLevel, MemorySlot, StatementContext};
 use rutile_error::Result;
+use rutile_expr::{EvalContext, Expr};
+use rutile_operators::adapter;
 use rutile_planner::plan::exprs::column_id;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::{AsOf, Plan, PlanBody, PlanProperties, SchemaRef};
+use rutile_proto::ids::Timestamp;
 use rutile_schema::model::TableId;
+use rutile_types::{Datum, array};
+
+use crate::context::{IsolationLevel, MemorySlot, StatementContext};
 
 /// Opens a plan. Rows are not read until the stream is polled.
 ///
@@ -141,7 +141,7 @@ fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) -> Result<R
     let mut arrays = Vec::with_capacity(schema.len());
     let mut reservation = eval.memory.reserve();
     for (position, column) in schema.columns.iter().enumerate() {
-        let mut builder = rutile_expr::array::ColumnBuilder::new(&column.ty, rows.len());
+        let mut builder = array::ColumnBuilder::new(&column.ty, rows.len());
         for row in rows {
             let value = row[position].eval_scalar(eval)?;
             reservation.grow(value.as_bytes().map_or(0, <[u8]>::len))?;
@@ -149,7 +149,7 @@ fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) -> Result<R
         }
         arrays.push(builder.finish());
     }
-    let batch = filter::batch(&schema.arrow(), arrays, rows.len())?;
+    let batch = array::from_arrays(&schema.arrow(), arrays, rows.len())?;
     Ok(futures::stream::once(async move { Ok(batch) }).boxed())
 }
 
@@ -159,7 +159,7 @@ fn union(inputs: &[PhysicalPlan], schema: &SchemaRef, ctx: &ExecContext) -> Resu
     let schema = schema.arrow();
     let renamed = futures::stream::iter(streams).flatten().map(move |batch: Result<RecordBatch>| {
         let batch = batch?;
-        filter::batch(&schema, batch.columns().to_vec(), batch.num_rows())
+        array::from_arrays(&schema, batch.columns().to_vec(), batch.num_rows())
     });
     Ok(renamed.boxed())
 }
@@ -271,7 +271,7 @@ impl ExecContext {
 
     /// Returns the DataFusion task context, which is backed by the statement's memory quota.
     pub fn task(&self) -> Arc<TaskContext> {
-        Arc::clone(self.task.get_or_init(|| datafusion::task_context(&self.statement.memory)))
+        Arc::clone(self.task.get_or_init(|| adapter::task_context(&self.statement.memory)))
     }
 }
 

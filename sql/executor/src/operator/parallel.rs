@@ -16,17 +16,17 @@ use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use rutile_base::{MemoryTracker, Reservation, cpu};
-use rutile_expr::operator::{BATCH_ROWS_MAX, string_bytes};
-use rutile_expr::types::field_type::Family;
+use rutile_error::{Error, Result};
 use rutile_expr::{Call, Expr, Volatility, Warnings};
+use rutile_planner::plan::physical::{AggregateNode, PhysicalNode, PhysicalPlan};
+use rutile_types::batch_size::{BATCH_ROWS_MAX, string_bytes};
+use rutile_types::field_type::Family;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinHandle;
 
 use super::cooperative::with_yielding;
 use super::{ExecContext, RowStream, small_input};
 use crate::context::MemoryQueue;
-use rutile_error::{Error, Result};
-use rutile_planner::plan::physical::{AggregateNode, PhysicalNode, PhysicalPlan};
 
 /// Maximum number of rows in a morsel.
 pub(super) const MORSEL_ROWS_MAX: usize = 2 * BATCH_ROWS_MAX;

@@ -16,15 +16,16 @@ use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_
 use datafusion_physical_plan::aggregates::order::GroupOrdering;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::{MemoryTracker, Reservation};
+use rutile_error::Result;
 use rutile_expr::Expr;
-use rutile_expr::error::from_datafusion;
-use rutile_expr::operator::{may_buffer, row_bytes_max, rows_per_batch};
+use rutile_operators::error::from_datafusion;
+use rutile_operators::memory_pool::may_buffer;
+use rutile_types::batch_size::{row_bytes_max, rows_per_batch};
 use sha2::{Digest, Sha256};
 
 use super::cooperative::with_yielding;
 use super::{ExecContext, RowStream};
 use crate::key_set::KeySet;
-use rutile_error::Result;
 
 /// Maximum size of the hash table, whatever the quota. Its strings have 32-bit offsets.
 const TABLE_BYTES_MAX: usize = 1 << 30;

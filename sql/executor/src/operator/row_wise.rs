@@ -11,14 +11,14 @@ use arrow::compute::take;
 use arrow::datatypes::{Field, Schema as ArrowSchema};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::array::{ColumnBuilder, datum_at};
-use rutile_expr::types::Datum;
+use rutile_error::{Error, Result};
 use rutile_expr::{Expr, convert};
+use rutile_planner::plan::SchemaRef;
+use rutile_types::array::{ColumnBuilder, datum_at};
+use rutile_types::{Datum, array};
 
 use super::cooperative::with_yielding;
-use super::{ExecContext, RowStream, filter};
-use rutile_error::{Error, Result};
-use rutile_planner::plan::SchemaRef;
+use super::{ExecContext, RowStream};
 
 /// Maximum number of rows that are evaluated before the first of them is returned.
 const SLICE_ROWS_MAX: usize = 1024;
@@ -66,7 +66,7 @@ impl RowProgram {
         // Copy the rows, as a slice would retain and be charged for the whole batch.
         let passed = UInt32Array::from(passed);
         let columns = batch.columns().iter().map(|column| Ok(take(column, &passed, None)?));
-        filter::batch(&batch.schema(), columns.collect::<Result<_>>()?, passed.len())
+        array::from_arrays(&batch.schema(), columns.collect::<Result<_>>()?, passed.len())
     }
 
     /// Returns the rows with the values of the expressions appended.
@@ -89,7 +89,7 @@ impl RowProgram {
         let mut columns: Vec<ArrayRef> = copies.collect::<Result<_>>()?;
         columns.extend(builders.iter_mut().map(ColumnBuilder::finish));
         let fields = columns.iter().map(|column| Field::new("", column.data_type().clone(), true));
-        filter::batch(&Arc::new(ArrowSchema::new(fields.collect::<Vec<_>>())), columns, rows)
+        array::from_arrays(&Arc::new(ArrowSchema::new(fields.collect::<Vec<_>>())), columns, rows)
     }
 }
 
@@ -161,7 +161,11 @@ pub(super) fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) 
                 builder.push(&value)?;
             }
         }
-        filter::batch(&schema.arrow(), builders.iter_mut().map(ColumnBuilder::finish).collect(), rows.len())
+        array::from_arrays(
+            &schema.arrow(),
+            builders.iter_mut().map(ColumnBuilder::finish).collect(),
+            rows.len(),
+        )
     };
     futures::stream::once(batch).boxed()
 }

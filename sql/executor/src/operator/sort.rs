@@ -11,15 +11,17 @@ use datafusion_physical_expr_common::sort_expr::{LexOrdering, PhysicalSortExpr};
 use datafusion_physical_plan::sorts::sort::SortExec;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::MemoryTracker;
-use rutile_expr::physical::PhysicalExpression;
-use rutile_expr::registry;
-
-use super::small_input::Buffered;
-use super::{ExecContext, RowStream, datafusion, limit, small_input};
-use crate::operator;
 use rutile_error::Result;
+use rutile_expr::registry;
+use rutile_operators::physical::PhysicalExpression;
+use rutile_operators::{adapter, memory_pool, spill};
 use rutile_planner::plan::logical::{LimitClause, SortKey};
 use rutile_planner::plan::physical::PhysicalPlan;
+use rutile_types::batch_size;
+
+use super::small_input::Buffered;
+use super::{ExecContext, RowStream, limit, small_input};
+use crate::operator;
 
 /// Maximum limit for a TopN heap. With a larger limit, all rows are sorted.
 const HEAP_ROWS_MAX: usize = 16_384;
@@ -53,24 +55,24 @@ pub(crate) fn open(
             }
             Buffered::Large(rows) => {
                 let memory = &ctx.statement.memory;
-                let batch_bytes_max = datafusion::working_bytes(memory) / 4;
+                let batch_bytes_max = memory_pool::working_bytes(memory) / 4;
                 let (sample, rows) = small_input::peek(rows).await?;
                 // A TopN heap cannot spill to disk.
-                let fitting_rows = datafusion::working_bytes(memory) / row_bytes(sample.as_slice());
+                let fitting_rows = memory_pool::working_bytes(memory) / row_bytes(sample.as_slice());
                 let fetch =
                     fetch.filter(|fetch| *fetch <= fitting_rows.clamp(WIDE_HEAP_ROWS_MAX, HEAP_ROWS_MAX));
                 let (rows, batch_rows) = match fetch {
-                    Some(_) => (rows, datafusion::BATCH_ROWS_MAX),
+                    Some(_) => (rows, batch_size::BATCH_ROWS_MAX),
                     None => read_ahead(rows, &ctx).await?,
                 };
                 let batches = split_batches(rows, batch_bytes_max);
-                let task = datafusion::sort_context(memory, batch_rows);
+                let task = adapter::sort_context(memory, batch_rows);
                 if bounds.is_some() {
-                    return datafusion::stable_top_n(batches, &schema, ordering(&keys, &ctx), fetch, &task);
+                    return adapter::stable_top_n(batches, &schema, ordering(&keys, &ctx), fetch, &task);
                 }
                 let Some(ordering) = LexOrdering::new(ordering(&keys, &ctx)) else { return Ok(batches) };
-                let sort = SortExec::new(ordering, datafusion::input(batches, schema));
-                datafusion::execute(Arc::new(sort), &task)
+                let sort = SortExec::new(ordering, adapter::input(batches, schema));
+                adapter::execute(Arc::new(sort), &task)
             }
         }
     };
@@ -105,7 +107,7 @@ async fn read_ahead(rows: RowStream, ctx: &ExecContext) -> Result<(RowStream, us
 /// Returns the average size of the rows of `sample`, and at least 1.
 fn row_bytes(sample: &[RecordBatch]) -> usize {
     let size = |batch: &RecordBatch| {
-        datafusion::string_bytes(batch.columns()) + batch.num_rows() * batch.num_columns() * size_of::<u64>()
+        batch_size::string_bytes(batch.columns()) + batch.num_rows() * batch.num_columns() * size_of::<u64>()
     };
     let rows: usize = sample.iter().map(RecordBatch::num_rows).sum();
     (sample.iter().map(size).sum::<usize>() / rows.max(1)).max(1)
@@ -114,8 +116,8 @@ fn row_bytes(sample: &[RecordBatch]) -> usize {
 /// Returns how many rows like those of `sample` a sorted batch may have, so that a merge of spill files fits in twice the
 /// working memory. A merge reserves four batches for each file.
 pub(super) fn merge_batch_rows(sample: &[RecordBatch], memory: &MemoryTracker) -> usize {
-    let batch_bytes = datafusion::working_bytes(memory) / (2 * datafusion::MERGE_FILES_MAX);
-    (batch_bytes / row_bytes(sample)).clamp(1, datafusion::BATCH_ROWS_MAX)
+    let batch_bytes = memory_pool::working_bytes(memory) / (2 * spill::MERGE_FILES_MAX);
+    (batch_bytes / row_bytes(sample)).clamp(1, batch_size::BATCH_ROWS_MAX)
 }
 
 /// Splits batches to at most `bytes_max` bytes each where the row size allows, because a sort must hold
@@ -192,9 +194,9 @@ mod tests {
         let batch = RecordBatch::try_from_iter([("text", text)]).unwrap();
         let schema = batch.schema();
         let batches = vec![batch; 64];
-        let task = datafusion::sort_context(&memory, merge_batch_rows(&batches, &memory));
+        let task = adapter::sort_context(&memory, merge_batch_rows(&batches, &memory));
         let input: RowStream = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
-        let mut sorted = datafusion::stable_top_n(input, &schema, Vec::new(), None, &task).unwrap();
+        let mut sorted = adapter::stable_top_n(input, &schema, Vec::new(), None, &task).unwrap();
         let mut rows = 0;
         while let Some(batch) = sorted.try_next().await.unwrap() {
             rows += batch.num_rows();

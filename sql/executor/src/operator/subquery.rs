@@ -7,14 +7,14 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_base::Reservation;
+use rutile_error::{Error, Result};
 use rutile_expr::expr::resumable::{Evaluation, Progress};
-use rutile_expr::types::Datum;
 use rutile_expr::{Call, EvalContext, Expr, Volatility, Warnings};
+use rutile_planner::plan::{PhysicalPlan, SubqueryKind, SubqueryPlan, SubqueryTiming};
+use rutile_types::Datum;
 
 use super::scan::full_text;
 use super::{ExecContext, demand};
-use rutile_error::{Error, Result};
-use rutile_planner::plan::{PhysicalPlan, SubqueryKind, SubqueryPlan, SubqueryTiming};
 
 /// Maximum number of cached results of one subquery.
 const CACHED_RESULTS_MAX: usize = 4096;
@@ -190,7 +190,7 @@ pub(crate) async fn subquery_value(
         if value.is_some() || batch.num_rows() > 1 {
             return Err(Error::SubqueryNotOneRow);
         }
-        value = Some(rutile_expr::array::datum_at(batch.column(0), &plan.schema.columns[0].ty, 0));
+        value = Some(rutile_types::array::datum_at(batch.column(0), &plan.schema.columns[0].ty, 0));
     }
     Ok(match kind {
         SubqueryKind::Exists => Datum::bool(false),

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::Datum;
+use rutile_auth::{Account, AccountName, Grants, PastPassword, Privileges, RoutineGrant, TableGrant};
+use rutile_types::Datum;
 
 use super::{CATALOG, Row, opt_string, opt_uint, string, timestamp_from_micros, uint, yes_no};
 use crate::context::StatementContext;
-use rutile_auth::{Account, AccountName, Grants, PastPassword, Privileges, RoutineGrant, TableGrant};
 
 fn y_n(yes: bool) -> Datum {
     string(if yes { "Y" } else { "N" })

@@ -6,18 +6,19 @@
 
 use std::time::Duration;
 
-use crate::context::{ProcessInfo, SessionInfo, StatementContext, ThreadInfo};
-use futures::future::join_all;
 use rutile_auth::Privileges;
+use rutile_base::stage::{IoTarget, TableIo};
 use rutile_catalog::Catalog;
 use rutile_cluster::metadata_lock::ListedLock;
 use rutile_cluster::peers::{PeerError, PeerRequest};
 use rutile_error::Error;
-use rutile_expr::{IoTarget, TableIo};
 use rutile_monitor::activity::{Activity, Actor};
 use rutile_monitor::events::{PreparedUse, StatementEvent, TransactionEvent};
 use rutile_monitor::slow_log::SlowLogEntry;
 use rutile_monitor::statements::SummaryReport;
+
+use crate::context::{ProcessInfo, SessionInfo, StatementContext, ThreadInfo};
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 /// Time for which a statement waits for the other servers.

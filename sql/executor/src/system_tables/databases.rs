@@ -1,6 +1,6 @@
 //! `information_schema.SCHEMATA` and `SCHEMATA_EXTENSIONS`.
 
-use rutile_expr::types::Datum;
+use rutile_types::Datum;
 
 use super::request::TableRequest;
 use super::{CATALOG, Row, string};

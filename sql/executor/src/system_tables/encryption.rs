@@ -3,7 +3,7 @@
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_catalog::encryption::{self, Answer};
 use rutile_error::Result;
-use rutile_expr::types::Datum;
+use rutile_types::Datum;
 
 use super::{Row, opt_string, string, yes_no};
 use crate::context::StatementContext;

@@ -30,14 +30,14 @@ use std::sync::Arc;
 
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use futures::future::BoxFuture;
-use rutile_expr::array::array_from_datums;
-use rutile_expr::types::{Datum, FieldType, MysqlType, json};
-
-use self::request::TableRequest;
-use crate::context::StatementContext;
 use rutile_auth::{Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_schema::model::{ColumnInfo, TableInfo, TableKind};
+use rutile_types::array::array_from_datums;
+use rutile_types::{Datum, FieldType, MysqlType, json};
+
+use self::request::TableRequest;
+use crate::context::StatementContext;
 
 /// The name of the one catalog.
 const CATALOG: &str = "def";
@@ -53,8 +53,8 @@ fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, R
         let info = request.system;
         Ok(match info.name.as_str() {
             "SCHEMATA" => databases::schemata(request),
-            "CHARACTER_SETS" => server::character_sets(rutile_expr::Collation::DEFAULT),
-            "COLLATIONS" => server::collations(rutile_expr::Collation::DEFAULT),
+            "CHARACTER_SETS" => server::character_sets(rutile_types::Collation::DEFAULT),
+            "COLLATIONS" => server::collations(rutile_types::Collation::DEFAULT),
             "COLLATION_CHARACTER_SET_APPLICABILITY" => server::collation_applicability(),
             "ENGINES" => server::engines(),
             "PLUGINS" => server::plugins(),
@@ -190,7 +190,7 @@ pub fn datetime_from_ms(ms: i64, ctx: &StatementContext) -> Datum {
 
 /// Converts Unix microseconds to a TIMESTAMP.
 fn timestamp_from_micros(micros: i64) -> Datum {
-    rutile_expr::TimeZone::utc().from_unix_micros(micros).into()
+    rutile_types::TimeZone::utc().from_unix_micros(micros).into()
 }
 
 /// Truncates a system table that accumulates rows, on all servers. Returns `false` for any other table.

@@ -1,15 +1,15 @@
 //! `information_schema.PARTITIONS`: one row per physical partition, and one per non-partitioned table.
 
-use rutile_expr::types::Datum;
-
-use super::tables::requested_sizes;
-use super::{CATALOG, Row, TableRequest, datetime_from_ms, opt_uint, string, uint};
-use crate::context::StatementContext;
 use rutile_catalog::display::show_partitions::{description, is_by_columns};
 use rutile_error::Result;
 use rutile_parser::ast::{PartitionMethod, quote_name};
 use rutile_schema::model::partition::{PartitionFunctionInfo, PartitionInput, PartitionValues};
 use rutile_schema::model::{DatabaseInfo, PartitionInfo, Partitioning, TableInfo};
+use rutile_types::Datum;
+
+use super::tables::requested_sizes;
+use super::{CATALOG, Row, TableRequest, datetime_from_ms, opt_uint, string, uint};
+use crate::context::StatementContext;
 
 /// Returns the rows of `PARTITIONS`.
 ///

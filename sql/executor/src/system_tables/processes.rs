@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::Datum;
+use rutile_planner::context::VariableScope;
 use rutile_schema::model::variables::StoredVariable;
+use rutile_types::Datum;
 
 use super::{Row, cluster, opt_string, string, uint};
 use crate::context::StatementContext;
-use rutile_planner::context::VariableScope;
 
 pub async fn process_list(ctx: &StatementContext) -> Vec<Row> {
     let row = |process: crate::context::ProcessInfo| {

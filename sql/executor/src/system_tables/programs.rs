@@ -3,11 +3,6 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{SqlMode, TimeZone};
-
-use super::{CATALOG, Row, datetime_from_ms, opt_string, string, uint, yes_no};
-use crate::context::StatementContext;
 use rutile_auth::{GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_base::Reservation;
 use rutile_catalog::display::describe;
@@ -19,6 +14,10 @@ use rutile_parser::ast::ParameterMode;
 use rutile_schema::model::event::Schedule;
 use rutile_schema::model::program::RoutineInfo;
 use rutile_schema::model::{DatabaseInfo, ProgramKey, StoredProgram, TableInfo};
+use rutile_types::{Datum, FieldType, SqlMode, TimeZone};
+
+use super::{CATALOG, Row, datetime_from_ms, opt_string, string, uint, yes_no};
+use crate::context::StatementContext;
 
 /// Returns whether an account may read the body of a routine.
 pub fn can_read_routine(access: &SecurityContext, database: &str, routine: &StoredProgram) -> bool {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use rutile_base::Reservation;
 use rutile_error::Result;
-use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{Collation, EvalContext, Expr};
+use rutile_expr::{EvalContext, Expr};
 use rutile_planner::plan::physical::MemTable;
 use rutile_schema::model::{ColumnId, ColumnInfo, DatabaseInfo, TableEntry, TableId, TableInfo, TableKind};
+use rutile_types::{Collation, Datum, FieldType};
 use tokio::sync::OnceCell;
 
 use super::monitoring::IoCounts;

@@ -1,7 +1,7 @@
 //! `information_schema.RESOURCE_GROUPS`
 
-use rutile_expr::types::Datum;
 use rutile_schema::model::resource_group::ResourceGroup;
+use rutile_types::Datum;
 
 use crate::context::StatementContext;
 

@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use rutile_auth::SecurityContext;
 use rutile_error::Result;
-use rutile_expr::{Collation, Datum, EvalContext, Expr, Volatility};
+use rutile_expr::{EvalContext, Expr, Volatility};
 use rutile_parser::NameCase;
 use rutile_schema::model::{
     ColumnInfo, DatabaseEntry, DatabaseInfo, InfoSchema, NameHash, TableEntry, TableId, TableInfo, TableKey,
     is_plain_name,
 };
 use rutile_schema::system_schema;
+use rutile_types::{Collation, Datum};
 
 use super::monitoring::INDEX_ID_BITS;
 use super::{Row, batch, string};
@@ -477,7 +478,7 @@ mod tests {
         let databases = ["Shop", "other", "shop"].map(str::to_owned);
         let schema = schema_with(NameCase::Sensitive, &databases, &["Users", "t", "users"]);
         let exactly = |position: usize, value: &str| {
-            let ty = rutile_expr::FieldType::varchar(64, system_schema::name_collation(NameCase::Sensitive));
+            let ty = rutile_types::FieldType::varchar(64, system_schema::name_collation(NameCase::Sensitive));
             call("=", vec![Expr::column(position, "name", ty), Expr::string(value, Collation::DEFAULT)])
         };
         assert_eq!(check(&schema, &[exactly(0, "Shop"), exactly(1, "users")]), 1);

@@ -1,7 +1,6 @@
 //! System tables for server capabilities: character sets, collations, engines, plugins and keywords.
 
-use rutile_expr::TimeZone;
-use rutile_expr::types::{Charset, Collation, Datum};
+use rutile_types::{Charset, Collation, Datum, TimeZone};
 
 use super::{Row, string, uint};
 

@@ -1,9 +1,11 @@
 //! The `information_schema` tables for geometry columns, spatial reference systems and units of measure.
 
-use crate::context::StatementContext;
 use rutile_catalog::display::describe;
-use rutile_expr::types::Datum;
-use rutile_expr::types::geometry::{LENGTH_UNITS, SrsDefinition};
+use rutile_spatial::srs::LENGTH_UNITS;
+use rutile_types::Datum;
+use rutile_types::geometry::SrsDefinition;
+
+use crate::context::StatementContext;
 
 use super::request::TableRequest;
 use super::{CATALOG, Row, column_privileges, opt_string, opt_uint, string, uint};

@@ -1,12 +1,12 @@
 //! System tables for statement summaries by digest and the slow query log.
 
-use rutile_expr::types::{Datum, Duration};
+use rutile_monitor::slow_log::SlowLogEntry;
+use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS, SummaryReport, unix_micros};
+use rutile_types::{Datum, Duration};
 
 use super::cluster::{self, ListSlowQueries, ListStatements};
 use super::{Row, opt_string, string, timestamp_from_micros, uint};
 use crate::context::StatementContext;
-use rutile_monitor::slow_log::SlowLogEntry;
-use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS, SummaryReport, unix_micros};
 
 async fn summaries(ctx: &StatementContext) -> Vec<SummaryReport> {
     SummaryReport::merge(cluster::list_all(ListStatements, ctx).await)

@@ -1,18 +1,18 @@
 //! The `information_schema` tables TABLES, COLUMNS and STATISTICS, and the constraint tables.
 
 use futures::future::{BoxFuture, try_join_all};
-use rutile_client::Snapshot;
-use rutile_expr::types::{Datum, FieldType};
-
-use super::request::TableRequest;
-use super::{CATALOG, Row, datetime_from_ms, opt_int, opt_string, opt_uint, string, uint, yes_no};
-use crate::context::StatementContext;
 use rutile_catalog::display::describe;
 use rutile_catalog::estimate::{self, Detail, RowSize};
+use rutile_client::Snapshot;
 use rutile_error::Result;
 use rutile_schema::model::{
     CheckInfo, DatabaseInfo, ForeignKeyInfo, IndexColumnInfo, IndexInfo, TableInfo, TableKind,
 };
+use rutile_types::{Datum, FieldType};
+
+use super::request::TableRequest;
+use super::{CATALOG, Row, datetime_from_ms, opt_int, opt_string, opt_uint, string, uint, yes_no};
+use crate::context::StatementContext;
 
 /// Number of tables whose sizes are read concurrently.
 const SIZE_READS_MAX: usize = 16;

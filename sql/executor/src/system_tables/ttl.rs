@@ -2,8 +2,8 @@
 
 use rutile_catalog::meta::ttl_jobs;
 use rutile_error::Result;
-use rutile_expr::types::Datum;
 use rutile_schema::model::TableKey;
+use rutile_types::Datum;
 
 use super::{Row, opt_string, opt_uint, string, timestamp_from_micros, yes_no};
 use crate::context::StatementContext;

@@ -20,14 +20,10 @@ use ahash::AHashSet;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_client::{LockScanOptions, LockScanner, LockWait, LockedPair, ScanOptions, TxnMode};
-use rutile_expr::types::Datum;
-use rutile_proto::key::KeyRange;
-
-use super::{KeyMode, TableWriter, is_row_error, violation_of};
-use crate::context::StatementContext;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::ReferentialAction;
 use rutile_planner::context::FastPath;
+use rutile_proto::key::KeyRange;
 use rutile_schema::model::{HandleKind, Referrer, TableId, TableInfo};
 use rutile_schema::table::constraint::{RowContext, generate};
 use rutile_schema::table::foreign_key::{
@@ -35,6 +31,10 @@ use rutile_schema::table::foreign_key::{
 };
 use rutile_schema::table::row::Row;
 use rutile_schema::table::{Handle, index, index_kind, row};
+use rutile_types::Datum;
+
+use super::{KeyMode, TableWriter, is_row_error, violation_of};
+use crate::context::StatementContext;
 
 /// Maximum depth of cascading changes.
 const DEPTH_MAX: usize = 15;

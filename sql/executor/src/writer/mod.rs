@@ -27,10 +27,11 @@ use std::collections::BTreeMap;
 
 use ahash::AHashSet;
 use bytes::Bytes;
+use rutile_base::stage::{IoTarget, TableIo};
 use rutile_client::{Client, LockWait, Savepoint, Transaction, TxnMode};
-use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, IoTarget, TableIo};
+use rutile_expr::EvalContext;
 use rutile_proto::codec;
+use rutile_types::Datum;
 
 use self::cascade::{ForeignKeyState, RowChange};
 use self::key_locks::KeyLocks;

@@ -5,12 +5,12 @@
 
 use bytes::Bytes;
 use rutile_client::KeyLock;
-use rutile_expr::types::Datum;
-
-use super::{TableWriter, has_same_values};
 use rutile_error::Result;
 use rutile_schema::table::index_kind::entry_keys;
 use rutile_schema::table::row::{Handle, row_key};
+use rutile_types::Datum;
+
+use super::{TableWriter, has_same_values};
 
 impl TableWriter<'_> {
     /// Returns the locks of [`TableWriter::update`] for a row that passes [`TableWriter::validate`].

@@ -22,14 +22,14 @@ use rutile_client::KeyChange;
 use rutile_client::spill::{SpillConfig, SpillMap, range_after};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
-use rutile_expr::types::format::to_text;
-use rutile_expr::types::{Datum, MysqlType};
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::FeedChange;
 use rutile_schema::model::{ColumnInfo, DatabaseInfo, TableId, TableInfo};
 use rutile_schema::table::constraint;
 use rutile_schema::table::foreign_key::ParentChange;
 use rutile_schema::table::row::{self, Handle, Row};
+use rutile_types::format::to_text;
+use rutile_types::{Datum, MysqlType};
 
 use super::{KeyMode, TableWriter, has_same_values};
 use crate::context::StatementContext;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_error::Result;
-use rutile_expr::types::Datum;
 use rutile_schema::model::{IndexId, IndexInfo};
 use rutile_schema::table::index_kind::vector::Point;
 use rutile_schema::table::row::Handle;
+use rutile_types::Datum;
 use rutile_vector::{Directory, Keys, VectorIndex};
 
 use super::{KeyMode, TableWriter};

@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rutile_error::{Error, Result};
+use rutile_types::Datum;
+
 use super::Warnings;
 use super::live_results::LiveResults;
-use crate::error::{Error, Result};
 use crate::fulltext::Scorer;
-use crate::types::Datum;
 
 /// The state of stateful functions, and the diagnostics of subqueries whose values have not been read yet.
 #[derive(Debug, Default)]

@@ -7,8 +7,7 @@ use std::sync::{Arc, Weak};
 use arrow::array::{Array, ArrayRef};
 use parking_lot::Mutex;
 use rutile_base::{MemoryTracker, Reservation};
-
-use crate::error::Result;
+use rutile_error::Result;
 
 /// Size from which an array is tracked. A batch of numbers is smaller.
 const TRACKED_BYTES_MIN: usize = 64 << 10;

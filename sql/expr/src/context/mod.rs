@@ -12,43 +12,14 @@ use std::time::Duration;
 
 pub use self::eval_state::EvalState;
 pub(crate) use self::eval_state::SeededRand;
-use crate::error::{Error, Result};
-use crate::sql_mode::SqlMode;
-use crate::stage::ExecutionStage;
-use crate::types::cipher::CipherMode;
-use crate::types::field_type::Family;
-use crate::types::geometry::SpatialSystems;
-use crate::types::{Charset, Collation, Datum, FieldType, Locale, MysqlType, SystemZone, TimeZone, format};
+use rutile_base::stage::ExecutionStage;
 use rutile_base::{MemoryTracker, Reservation};
-
-/// Severity of a condition, as shown by SHOW WARNINGS.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WarningLevel {
-    Note,
-    Warning,
-    Error,
-}
-
-/// One row of SHOW WARNINGS.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Warning {
-    pub level: WarningLevel,
-    pub code: u16,
-    pub message: String,
-}
-
-impl Warning {
-    /// Cuts a message that is to be stored, since it may quote a value of any length.
-    #[must_use]
-    pub fn shorten(message: String) -> String {
-        const BYTES_MAX: usize = 4096;
-        if message.len() <= BYTES_MAX {
-            message
-        } else {
-            message[..message.floor_char_boundary(BYTES_MAX)].to_owned()
-        }
-    }
-}
+use rutile_error::{Error, Result, Warning, WarningLevel};
+use rutile_types::cipher::CipherMode;
+use rutile_types::field_type::Family;
+use rutile_types::geometry::SpatialSystems;
+use rutile_types::sql_mode::SqlMode;
+use rutile_types::{Charset, Collation, Datum, FieldType, Locale, MysqlType, SystemZone, TimeZone, format};
 
 /// A bounded list of warnings. All are counted, but only the first `max_error_count` are stored.
 #[derive(Debug)]

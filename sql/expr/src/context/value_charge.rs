@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use rutile_base::{MemoryTracker, Reservation};
-
-use crate::error::Result;
-use crate::types::Datum;
+use rutile_error::Result;
+use rutile_types::Datum;
 
 /// Total size of the values from which they are charged.
 const CHARGED_BYTES_MIN: usize = 1 << 20;

@@ -3,23 +3,24 @@
 
 use std::borrow::Cow;
 
+use rutile_error::{Error, Result};
+use rutile_spatial::Stored;
+use rutile_types::datum::Datum;
+use rutile_types::decimal::Decimal;
+use rutile_types::field_type::{Family, FieldType, LENGTH_UNSPECIFIED, MysqlType, NOT_FIXED_DECIMALS};
+use rutile_types::format::{to_bytes, to_text};
+use rutile_types::json::{Json, JsonParseError, JsonView, scalar};
+use rutile_types::number::Consumed;
+use rutile_types::sql_mode::SqlMode;
+use rutile_types::text::charset::printable;
+use rutile_types::time::duration::{DURATION_MICROS_MAX, Duration};
+use rutile_types::time::parse::DateRules;
+use rutile_types::time::zone::TimeZone;
+use rutile_types::time::{Time, parse};
+use rutile_types::{Collation, json, number};
+
 use crate::context::{EvalContext, OnBadValue};
 use crate::convert;
-use crate::error::{Error, Result};
-use crate::sql_mode::SqlMode;
-use crate::types::charset::printable;
-use crate::types::datum::Datum;
-use crate::types::decimal::Decimal;
-use crate::types::field_type::{Family, FieldType, LENGTH_UNSPECIFIED, MysqlType, NOT_FIXED_DECIMALS};
-use crate::types::format::{to_bytes, to_text};
-use crate::types::geometry::Stored;
-use crate::types::json::{Json, JsonParseError, JsonView, scalar};
-use crate::types::number::Consumed;
-use crate::types::time::duration::{DURATION_MICROS_MAX, Duration};
-use crate::types::time::parse::DateRules;
-use crate::types::time::zone::TimeZone;
-use crate::types::time::{Time, parse};
-use crate::types::{Collation, json, number};
 
 /// The column being assigned, and the 1-based row number within the statement.
 #[derive(Debug, Clone, Copy)]

@@ -3,20 +3,20 @@
 
 pub mod assignment;
 
+use rutile_error::{Error, Result};
+use rutile_types::datum::Datum;
+use rutile_types::decimal::Decimal;
+use rutile_types::field_type::{Family, FieldType, LENGTH_UNSPECIFIED, MysqlType, NOT_FIXED_DECIMALS};
+use rutile_types::format::{to_bytes, to_text};
+use rutile_types::json::{Json, JsonView};
+use rutile_types::number::{self, Consumed};
+use rutile_types::sql_mode::SqlMode;
+use rutile_types::text::collation::Collation;
+use rutile_types::time::duration::Duration;
+use rutile_types::time::parse::{DateRules, ParsedTime};
+use rutile_types::time::{Time, parse};
+
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
-use crate::sql_mode::SqlMode;
-use crate::types::collation::Collation;
-use crate::types::datum::Datum;
-use crate::types::decimal::Decimal;
-use crate::types::field_type::{Family, FieldType, LENGTH_UNSPECIFIED, MysqlType, NOT_FIXED_DECIMALS};
-use crate::types::format::{to_bytes, to_text};
-use crate::types::json::{Json, JsonView};
-use crate::types::number;
-use crate::types::number::Consumed;
-use crate::types::time::duration::Duration;
-use crate::types::time::parse::{DateRules, ParsedTime};
-use crate::types::time::{Time, parse};
 
 fn truncated(ctx: &EvalContext, kind: &'static str, value: String) -> Result<()> {
     ctx.bad_value(Error::TruncatedWrongValue { kind, value })
@@ -412,7 +412,7 @@ pub fn cast(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldType) 
             || truncated(ctx, "ENUM", to_text(value, from)).map(|()| Datum::UInt(0)),
             |v| Ok(Datum::UInt(v)),
         ),
-        Family::Json => crate::types::json::cast(value, from),
+        Family::Json => rutile_types::to_json::cast(value, from),
     }
 }
 

@@ -18,9 +18,9 @@ use arrow::compute::{FilterBuilder, take};
 use arrow::datatypes::{
     DataType, Decimal128Type, Field, Int64Type, Schema, SchemaRef, UInt8Type, UInt64Type,
 };
+use rutile_error::Result;
 
 use crate::context::EvalContext;
-use crate::error::Result;
 use crate::expr::{CallContext, Expr, is_infallible};
 
 /// Minimum average number of rows per distinct value for a column to be encoded.
@@ -103,7 +103,7 @@ pub fn decoded_size(array: &ArrayRef) -> usize {
 /// Returns `Internal` if a column does not have `rows` rows.
 pub fn batch_from_columns(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let fields = columns.iter().map(|array| Field::new("", array.data_type().clone(), true));
-    crate::array::from_arrays(&Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns, rows)
+    rutile_types::array::from_arrays(&Arc::new(Schema::new(fields.collect::<Vec<_>>())), columns, rows)
 }
 
 /// Returns the batch with all columns decoded.
@@ -112,7 +112,7 @@ pub fn batch_from_columns(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordB
 ///
 /// Returns `Internal` if the decoded columns do not match `schema`.
 pub fn decode_batch(rows: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
-    crate::array::from_arrays(
+    rutile_types::array::from_arrays(
         schema,
         rows.columns().iter().map(decode).collect::<Result<_>>()?,
         rows.num_rows(),

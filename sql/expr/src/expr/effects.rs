@@ -1,7 +1,9 @@
 //! Observable effects of evaluating an expression, which limit where and how often it may be evaluated.
 
+use rutile_types::decimal::DECIMAL_PRECISION_MAX;
+use rutile_types::field_type::Family;
+
 use super::{Call, Expr};
-use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family};
 
 /// Number of digits of an INT. Arithmetic on two such signed values cannot overflow a BIGINT.
 const INT_DIGITS: u32 = 10;

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, UInt64Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::record_batch::RecordBatch;
+use rutile_base::checkpoint::{STEP_BYTES, checkpoint, exempt};
+use rutile_error::{Error, Result};
+use rutile_types::array::{ColumnBuilder, DatumReader, repeat};
+use rutile_types::batch_size::{BATCH_ROWS_MAX, string_bytes};
+use rutile_types::{Datum, FieldType};
 
-use crate::array::{ColumnBuilder, DatumReader, repeat};
 use crate::context::EvalContext;
 use crate::convert;
-use crate::error::{Error, Result};
 use crate::expr::dictionary::DictColumn;
 use crate::expr::{Call, CallContext, Expr, Volatility, dictionary, is_infallible};
-use crate::operator::{BATCH_ROWS_MAX, string_bytes};
-use crate::types::{Datum, FieldType};
-use rutile_base::checkpoint::{STEP_BYTES, checkpoint, exempt};
 
 /// The memory for each row that the evaluation of an expression may use without a charge. Batches between operators are not
 /// charged either.
@@ -89,7 +89,7 @@ impl EvalValue {
     pub fn get(&self, field_type: &FieldType, row: usize) -> Datum {
         match self {
             EvalValue::Scalar(value) => value.clone(),
-            EvalValue::Array(array) => crate::array::datum_at(array, field_type, row),
+            EvalValue::Array(array) => rutile_types::array::datum_at(array, field_type, row),
         }
     }
 }
@@ -257,7 +257,7 @@ fn in_halves(batch: &RecordBatch, evaluate: impl Fn(&RecordBatch) -> Result<Arra
 
 /// Converts a parameter value to the type that the plan was built for.
 fn adapt_param(ctx: &EvalContext, value: &Datum, to: &FieldType) -> Result<Datum> {
-    use crate::types::field_type::Family as F;
+    use rutile_types::field_type::Family as F;
     let fits = match (value, to.family()) {
         (Datum::Null, _)
         | (Datum::Double(_), F::Double)
@@ -287,7 +287,7 @@ fn heap_size(value: &Datum) -> usize {
 /// Infers a field type from a value.
 #[must_use]
 pub fn infer_type(value: &Datum) -> FieldType {
-    use crate::types::Collation;
+    use rutile_types::Collation;
     match value {
         Datum::Null => FieldType::null(),
         Datum::Int(_) => FieldType::bigint(),

@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 use arrow::buffer::BooleanBuffer;
 use arrow::record_batch::RecordBatch;
+use rutile_base::checkpoint::{checkpoint, interrupt};
+use rutile_error::{Error, Result};
+use rutile_types::decimal::DecimalLiteral;
+use rutile_types::{Collation, Datum, Decimal, FieldType, MysqlType};
 
 use self::eval::{EvalInput, EvalValue};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
-use crate::types::decimal::DecimalLiteral;
-use crate::types::{Collation, Datum, Decimal, FieldType, MysqlType};
-use rutile_base::checkpoint::{checkpoint, interrupt};
 
 /// Maximum depth of an expression. Implicit casts, views and rewrites make it deeper than its syntax tree.
 const DEPTH_MAX: usize = 8000;
@@ -550,7 +550,7 @@ impl Expr {
     pub fn eval_row(&self, ctx: &EvalContext, row: &[Datum]) -> Result<Datum> {
         match self.eval_value(ctx, &EvalInput::Row(row))? {
             EvalValue::Scalar(value) => Ok(value),
-            EvalValue::Array(array) => Ok(crate::array::datum_at(&array, self.field_type(), 0)),
+            EvalValue::Array(array) => Ok(rutile_types::array::datum_at(&array, self.field_type(), 0)),
         }
     }
 }
@@ -602,7 +602,7 @@ impl std::fmt::Display for Expr {
                 Datum::Null => f.write_str("NULL"),
                 Datum::Bytes(bytes) => bytes.iter().try_for_each(|b| write!(f, "{b:02x}")),
                 _ => {
-                    let text = crate::types::format::to_text(value, field_type);
+                    let text = rutile_types::format::to_text(value, field_type);
                     if field_type.is_numeric() { f.write_str(&text) } else { write!(f, "'{text}'") }
                 }
             },

@@ -4,13 +4,14 @@
 //! ordinary evaluator does. When it reaches a subquery, it suspends so that its caller can run the subquery
 //! asynchronously. Nothing is evaluated twice, so side effects occur once and in order.
 
+use rutile_error::Result;
+use rutile_types::Datum;
+
 use super::eval::EvalValue;
 use super::{Call, Expr};
 use crate::ValueCharge;
 use crate::context::EvalContext;
 use crate::convert;
-use crate::error::Result;
-use crate::types::Datum;
 
 /// The state of evaluating one expression for one row.
 pub struct Evaluation<'a> {

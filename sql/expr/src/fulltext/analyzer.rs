@@ -5,11 +5,11 @@
 
 use std::borrow::Cow;
 
+use rutile_base::checkpoint::checkpoint;
+use rutile_types::Collation;
 use serde::{Deserialize, Serialize};
 
 use super::word_chars::is_word_char;
-use crate::types::Collation;
-use rutile_base::checkpoint::checkpoint;
 
 /// InnoDB's default stopwords, as `information_schema.INNODB_FT_DEFAULT_STOPWORD` lists them.
 pub const DEFAULT_STOPWORDS: [&str; 36] = [

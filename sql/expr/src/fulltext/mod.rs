@@ -17,7 +17,7 @@ pub use analyzer::{Analyzer, DEFAULT_STOPWORDS, FullTextOptions, FullTextParser,
 pub use query::{SearchMode, SearchSyntax};
 pub use search::{Posting, Postings, Search, Term};
 
-use crate::types::Datum;
+use rutile_types::Datum;
 
 /// A search that has run, as the source of the relevance of rows.
 pub trait Scorer: Send + Sync + std::fmt::Debug {

@@ -12,10 +12,11 @@
 
 use std::iter::Peekable;
 
+use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+
 use super::analyzer::{Analyzer, FullTextParser, words};
 use super::word_chars::is_word_char;
-use crate::error::{Error, Result};
-use rutile_base::checkpoint::checkpoint;
 
 /// Maximum nesting depth of parentheses.
 const DEPTH_MAX: usize = 32;

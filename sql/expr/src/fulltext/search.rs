@@ -21,12 +21,12 @@
 use std::collections::BTreeMap;
 
 use ahash::AHashMap;
+use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+use rutile_types::Collation;
 
 use super::analyzer::{Analyzer, FullTextOptions};
 use super::query::{self, Operand, Operator, SearchMode, SearchSyntax};
-use crate::error::{Error, Result};
-use crate::types::Collation;
-use rutile_base::checkpoint::checkpoint;
 
 /// Maximum number of indexed tokens in a phrase.
 const PHRASE_TERMS_MAX: usize = 128;

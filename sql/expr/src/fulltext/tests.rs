@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rutile_error::Result;
+use rutile_types::Collation;
 
 use super::*;
-use crate::error::Result;
-use crate::types::Collation;
 
 const MODES: [SearchMode; 3] = [SearchMode::NaturalLanguage, SearchMode::Boolean, SearchMode::QueryExpansion];
 const DOCUMENTS: [[&str; 2]; 6] = [

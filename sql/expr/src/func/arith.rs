@@ -8,17 +8,17 @@ use arrow::array::{
 };
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type, i256};
+use rutile_error::{Error, Result};
+use rutile_types::decimal::{DECIMAL_DIGITS_MAX, DECIMAL_SCALE_MAX, POW10};
+use rutile_types::field_type::{Family, NOT_FIXED_DECIMALS};
+use rutile_types::sql_mode::SqlMode;
+use rutile_types::{Collation, Datum, Decimal, FieldType};
 
 use super::coercion::precision_of;
 use super::registry::{self, FunctionEntry};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction};
-use crate::sql_mode::SqlMode;
-use crate::types::decimal::POW10;
-use crate::types::field_type::{DECIMAL_DIGITS_MAX, DECIMAL_SCALE_MAX, Family, NOT_FIXED_DECIMALS};
-use crate::types::{Collation, Datum, Decimal, FieldType};
 
 /// Registry entries for the arithmetic operators.
 pub static ENTRIES: &[FunctionEntry] = &[

@@ -2,12 +2,13 @@
 //!
 //! Hexadecimal and bit literals are treated as numbers unless the other operand is a binary string.
 
+use rutile_error::{Error, Result};
+use rutile_types::field_type::Family;
+use rutile_types::{Collation, Datum, FieldType};
+
 use super::registry::{self, FunctionEntry};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
-use crate::types::field_type::Family;
-use crate::types::{Collation, Datum, FieldType};
 
 /// Registry entries for the bit operators.
 pub static ENTRIES: &[FunctionEntry] = &[

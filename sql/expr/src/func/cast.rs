@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, Decimal128Array, Float64Array, Int64Array, UInt64Array};
+use rutile_error::{Error, Result};
+use rutile_types::decimal::POW10;
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
+use rutile_types::format::to_text;
+use rutile_types::sql_mode::SqlMode;
+use rutile_types::time::parse::DateRules;
+use rutile_types::{Charset, Collation, Datum, FieldType, MysqlType, Time};
 
 use super::registry::{Arg, FunctionEntry, ret};
 use crate::context::EvalContext;
 use crate::convert;
-use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction};
-use crate::sql_mode::SqlMode;
-use crate::types::decimal::POW10;
-use crate::types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
-use crate::types::format::to_text;
-use crate::types::time::parse::DateRules;
-use crate::types::{Charset, Collation, Datum, FieldType, MysqlType, Time};
 
 /// CAST to the call's type.
 pub static CAST: ScalarFunction = ScalarFunction::strict("cast", cast_untruncated).vectorized(cast_vector);
@@ -233,7 +233,7 @@ fn is_charset_compatible(from: &FieldType, to: &FieldType) -> bool {
 fn has_no_zero_dates(array: &ArrayRef) -> bool {
     let times = array.as_any().downcast_ref::<UInt64Array>();
     times.is_some_and(|times| {
-        let has_zero_part = |v: &u64| crate::types::Time(*v).has_zero_in_date();
+        let has_zero_part = |v: &u64| rutile_types::Time(*v).has_zero_in_date();
         times.null_count() > 0 || !times.values().iter().any(has_zero_part)
     })
 }

@@ -3,13 +3,14 @@
 //!
 //! See "Collation Coercibility in Expressions" in the MySQL manual.
 
-use crate::context::EvalContext;
-use crate::error::{Error, Result};
-use crate::expr::{Call, Coercibility, Expr};
-use crate::types::charset::printable;
-use crate::types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
-use crate::types::{Charset, Collation, Datum, FieldType, MysqlType};
 use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
+use rutile_types::text::charset::printable;
+use rutile_types::{Charset, Collation, Datum, FieldType, MysqlType};
+
+use crate::context::EvalContext;
+use crate::expr::{Call, Coercibility, Expr};
 
 /// The collation and coercibility of an expression, combined by the rules of MySQL's `DTCollation`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -382,7 +383,7 @@ fn text_collation(ctx: &EvalContext, non_null: &[&Expr], operation: &str) -> Res
 
 fn common_string(ctx: &EvalContext, non_null: &[&Expr], operation: &str) -> Result<FieldType> {
     let collation = text_collation(ctx, non_null, operation)?;
-    let texts = non_null.iter().map(|e| crate::types::format::text_type(e.field_type(), collation).flen);
+    let texts = non_null.iter().map(|e| rutile_types::format::text_type(e.field_type(), collation).flen);
     let is_blob = non_null.iter().any(|e| e.field_type().is_blob() || e.field_type().is_geometry());
     let flen = texts.max().unwrap_or(LENGTH_UNSPECIFIED);
     let mut field_type = FieldType::varchar(flen, collation);

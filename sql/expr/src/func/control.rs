@@ -6,17 +6,17 @@ use std::collections::BTreeMap;
 use arrow::array::{Array, ArrayRef, BooleanArray, UInt32Array};
 use arrow::compute;
 use arrow::record_batch::RecordBatch;
+use rutile_base::checkpoint::use_working_memory;
+use rutile_error::{Error, Result};
+use rutile_types::batch_size::string_bytes;
+use rutile_types::{Datum, FieldType};
 
 use super::coercion::common_type;
 use super::registry::{self, FunctionEntry, VARIADIC};
 use crate::context::EvalContext;
 use crate::convert;
-use crate::error::{Error, Result};
 use crate::expr::eval::{EvalInput, EvalValue, to_bool_array};
 use crate::expr::{CallContext, Expr, ScalarFunction};
-use crate::operator::string_bytes;
-use crate::types::{Datum, FieldType};
-use rutile_base::checkpoint::use_working_memory;
 
 /// Registry entries for the flow control functions.
 pub static ENTRIES: &[FunctionEntry] = &[
@@ -66,7 +66,7 @@ fn unify(
     let values: Vec<&Expr> = args.iter().enumerate().filter(|(i, _)| is_value(*i)).map(|(_, e)| e).collect();
     let field_type = common_type(ctx, &values, name)?;
     for (index, arg) in args.iter_mut().enumerate() {
-        if is_value(index) && arg.field_type().family() != crate::types::field_type::Family::Null {
+        if is_value(index) && arg.field_type().family() != rutile_types::field_type::Family::Null {
             let mut owned = std::mem::replace(arg, Expr::null());
             if field_type.is_string() {
                 owned = super::coercion::coerce(owned, field_type.collation);
@@ -83,7 +83,7 @@ fn unify(
 /// Returns the cast target for a branch. It has no length limit, so strings are not truncated.
 fn branch_type(common: &FieldType) -> FieldType {
     if common.is_string() {
-        return FieldType::varchar(crate::types::field_type::LENGTH_UNSPECIFIED, common.collation);
+        return FieldType::varchar(rutile_types::field_type::LENGTH_UNSPECIFIED, common.collation);
     }
     common.clone()
 }
@@ -216,7 +216,7 @@ fn branch_values(scope: &CallContext<'_>, expr: &Expr, batch: &RecordBatch) -> R
     let rows = batch.num_rows();
     // A NULL branch has no type of its own.
     if matches!(value, EvalValue::Scalar(Datum::Null))
-        || expr.field_type().tp == crate::types::MysqlType::Null
+        || expr.field_type().tp == rutile_types::MysqlType::Null
     {
         return EvalValue::Scalar(Datum::Null).into_array(scope.return_type(), rows);
     }
@@ -303,7 +303,8 @@ pub(super) fn elt(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<Eval
     for (number, rows) in rows_by_arg {
         let indices = UInt32Array::from_iter_values(rows.iter().map(|row| *row as u32));
         let columns = batch.columns().iter().map(|column| Ok(compute::take(column, &indices, None)?));
-        let part = crate::array::from_arrays(&batch.schema(), columns.collect::<Result<_>>()?, rows.len())?;
+        let part =
+            rutile_types::array::from_arrays(&batch.schema(), columns.collect::<Result<_>>()?, rows.len())?;
         branches.push(Branch { values: branch_values(scope, &args[number], &part)?, rows });
     }
     gather(scope.return_type(), branches, batch.num_rows())

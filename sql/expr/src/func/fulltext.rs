@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
-use crate::error::{Error, Result};
+use rutile_error::{Error, Result};
+use rutile_types::{Collation, Datum, FieldType};
+
 use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
 use crate::fulltext::Scorer;
-use crate::types::{Collation, Datum, FieldType};
 
 static BY_TEXT: ScalarFunction = ScalarFunction::with_nulls("match", by_text).volatility(Volatility::Stable);
 static BY_KEY: ScalarFunction = ScalarFunction::with_nulls("match", by_key).volatility(Volatility::Stable);

@@ -4,14 +4,14 @@
 //! value is therefore an error, also in a SELECT.
 
 use arrow::array::{Array, Int64Array};
+use rutile_error::Result;
+use rutile_types::array::{ColumnBuilder, DatumReader};
+use rutile_types::{Collation, Datum, FieldType};
 
-use crate::array::{ColumnBuilder, DatumReader};
 use crate::context::{EvalContext, OnBadValue};
 use crate::convert::assignment::{AssignTarget, assign};
-use crate::error::Result;
 use crate::expr::eval::{EvalInput, EvalValue};
 use crate::expr::{Call, CallContext, Expr, ScalarFunction};
-use crate::types::{Collation, Datum, FieldType};
 
 pub(super) static INLINED_FUNCTION: ScalarFunction =
     ScalarFunction::with_nulls("inlined_function", |scope, args| {
@@ -56,7 +56,7 @@ fn lazy(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
         let is_unchanged = |value: Option<i64>| {
             value.is_some_and(|value| matches!(store(&probe, call, Datum::Int(value)), Ok(Datum::Int(stored)) if stored == value))
         };
-        let is_plain = call.field_type.tp != crate::types::MysqlType::Year;
+        let is_plain = call.field_type.tp != rutile_types::MysqlType::Year;
         if is_plain && is_unchanged(arrow::compute::min(ints)) && is_unchanged(arrow::compute::max(ints)) {
             return Ok(EvalValue::Array(array));
         }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use arrow::array::{Array, BooleanArray, Int64Array};
 use arrow::compute;
+use rutile_error::Result;
+use rutile_types::Datum;
 
 use super::control::{filter_input, scatter};
 use super::registry::{Arg, FunctionEntry, ret};
 use crate::convert;
-use crate::error::Result;
 use crate::expr::eval::{EvalInput, EvalValue, bools_to_ints, to_bool_array};
 use crate::expr::{CallContext, ScalarFunction, is_infallible};
-use crate::types::Datum;
 
 /// Registry entries for the logical operators.
 pub static ENTRIES: &[FunctionEntry] = &[
@@ -60,7 +60,7 @@ pub static ENTRIES: &[FunctionEntry] = &[
     ),
 ];
 
-fn ret_not_null_boolean(t: &super::registry::TypeContext<'_>) -> crate::types::FieldType {
+fn ret_not_null_boolean(t: &super::registry::TypeContext<'_>) -> rutile_types::FieldType {
     ret::boolean(t).with_not_null(true)
 }
 

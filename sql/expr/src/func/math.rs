@@ -3,15 +3,16 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use rutile_error::{Error, Result};
+use rutile_types::field_type::Family;
+use rutile_types::{Collation, Datum, Decimal, FieldType, number};
+
 use super::arith::as_f64;
 use super::registry::{self, Arg, FunctionEntry, ret};
 use super::string::int;
 use crate::context::{EvalContext, SeededRand};
-use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
-use crate::types::field_type::Family;
-use crate::types::{Collation, Datum, Decimal, FieldType, number};
 
 macro_rules! real {
     ($name:literal, $function:expr) => {

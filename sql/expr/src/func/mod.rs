@@ -1,6 +1,5 @@
 //! The built-in functions, one module per family.
 
-pub mod agg;
 pub mod arith;
 pub mod bits;
 pub mod cast;
@@ -22,5 +21,4 @@ pub mod subquery;
 pub mod system;
 pub mod time;
 pub mod vector;
-pub mod window;
 mod xml;

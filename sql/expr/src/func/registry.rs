@@ -16,14 +16,15 @@
 use std::collections::HashMap;
 use std::sync::OnceLock;
 
+use rutile_error::{Error, Result};
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED};
+use rutile_types::{Collation, FieldType, MysqlType};
+
 use super::coercion;
 use super::time::timestamp;
-pub(super) use super::vector::check_args as check_vector_args;
+use super::vector::check_args as check_vector_args;
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::{Expr, ScalarFunction};
-use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
-use crate::types::{Collation, FieldType, MysqlType};
 
 /// The type that a function argument is converted to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -421,7 +422,7 @@ pub fn to_number(expr: Expr) -> Expr {
 #[must_use]
 pub fn to_string(ctx: &EvalContext, expr: Expr, collation: Option<Collation>) -> Expr {
     let from = expr.field_type();
-    let mut to = crate::types::format::text_type(from, ctx.connection_collation);
+    let mut to = rutile_types::format::text_type(from, ctx.connection_collation);
     if let Some(collation) = collation {
         if collation == Collation::Binary && to.collation != collation && to.flen != LENGTH_UNSPECIFIED {
             // The length is now in bytes rather than characters.
@@ -480,7 +481,7 @@ pub fn collate(expr: Expr, collation: Collation) -> Result<Expr> {
             charset: from.collation.charset().name().to_string(),
         });
     }
-    let to = crate::types::format::text_type(from, collation).with_collation(collation);
+    let to = rutile_types::format::text_type(from, collation).with_collation(collation);
     let func = &super::cast::COLLATE;
     Ok(Expr::call(func, vec![expr], to, collation))
 }
@@ -567,12 +568,12 @@ pub mod ret {
 
     /// A string in the system character set (utf8mb3).
     pub fn system_text(_: &TypeContext<'_>) -> FieldType {
-        FieldType::varchar(LENGTH_UNSPECIFIED, crate::types::Collation::Utf8mb3GeneralCi)
+        FieldType::varchar(LENGTH_UNSPECIFIED, rutile_types::Collation::Utf8mb3GeneralCi)
     }
 
     /// A binary string.
     pub fn binary(_: &TypeContext<'_>) -> FieldType {
-        FieldType::varchar(LENGTH_UNSPECIFIED, crate::types::Collation::Binary)
+        FieldType::varchar(LENGTH_UNSPECIFIED, rutile_types::Collation::Binary)
     }
 
     /// The first argument's type.
@@ -605,5 +606,17 @@ pub mod ret {
             }
             _ => FieldType::double().with_decimals(ft.decimal_digits()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_types::function_names;
+
+    #[test]
+    fn list_of_names_matches_the_registry() {
+        let mut registered: Vec<&str> = super::index().keys().copied().collect();
+        registered.sort_unstable();
+        assert_eq!(function_names::SCALAR, registered, "update `SCALAR` in function_names.rs");
     }
 }

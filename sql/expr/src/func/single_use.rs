@@ -6,11 +6,12 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use crate::array::ColumnBuilder;
-use crate::error::Result;
+use rutile_error::Result;
+use rutile_types::array::ColumnBuilder;
+use rutile_types::{Collation, Datum};
+
 use crate::expr::eval::{EvalInput, EvalValue};
 use crate::expr::{Call, CallContext, Expr, ScalarFunction, Volatility};
-use crate::types::{Collation, Datum};
 
 /// `save_operand(site, value)` stores a value for `saved_operand(site)`.
 static SAVE: ScalarFunction = ScalarFunction::with_nulls("save_operand", |scope, args| {

@@ -4,9 +4,10 @@
 //! evaluator cannot evaluate such a call. The executor uses an
 //! [`Evaluation`](crate::expr::resumable::Evaluation), which suspends when it reaches one.
 
-use crate::error::{Error, Result};
+use rutile_error::{Error, Result};
+use rutile_types::{Datum, FieldType};
+
 use crate::expr::{Call, CallContext, Coercibility, Expr, ScalarFunction, Volatility};
-use crate::types::{Datum, FieldType};
 
 static SUBQUERY: ScalarFunction =
     ScalarFunction::with_nulls("subquery", scalar).volatility(Volatility::Stable);

@@ -1,15 +1,16 @@
 //! EXTRACTVALUE and UPDATEXML. As in MySQL, XPath evaluates to lists of nodes, each with its position among
 //! the matches under one parent.
 
+use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+use rutile_types::number::{self, Consumed, format_f64};
+use rutile_types::{Datum, FieldType, format};
+
 use super::registry::FunctionEntry;
 use super::string::{output, text};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr as Sql, ScalarFunction};
-use crate::types::number::{self, Consumed, format_f64};
-use crate::types::{Datum, FieldType, format};
 use crate::xml::{Arithmetic, Axis, Document, NodeSetExpr, XPathExpr, XmlError, XmlNodeKind, parse};
-use rutile_base::checkpoint::checkpoint;
 
 pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::custom(ScalarFunction::strict("extractvalue", extract), 2, 2, resolve),
@@ -27,7 +28,7 @@ fn resolve(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Sql>) -> 
     {
         parse(text(value)).map_err(|message| Error::InvalidXPath { message })?;
     }
-    let field_type = FieldType::varchar(crate::types::field_type::LENGTH_UNSPECIFIED, collation);
+    let field_type = FieldType::varchar(rutile_types::field_type::LENGTH_UNSPECIFIED, collation);
     Ok(entry.call(args, field_type, collation))
 }
 

@@ -1,5 +1,8 @@
 //! The result metadata of scalar, aggregate and window functions.
 
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
+use rutile_types::{Datum, FieldType, MysqlType};
+
 use super::{
     BIGINT_CHARS, Metadata, MetadataScope, Origin, TEXT_BYTES_MAX, VARCHAR_CHARS_MAX, common_type,
     display_bytes, display_chars, has_own_format, integer_digits, precision, text_chars, with_default_width,
@@ -7,8 +10,6 @@ use super::{
 };
 use crate::context::EvalContext;
 use crate::expr::{Call, Expr};
-use crate::types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
-use crate::types::{Datum, FieldType, MysqlType};
 
 /// Length reported for a string whose length depends on the argument values.
 const LONG_TEXT_CHARS: u32 = 16_777_216;

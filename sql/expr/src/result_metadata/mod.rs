@@ -17,12 +17,12 @@ mod function;
 
 use std::collections::HashMap;
 
+use rutile_types::decimal::{DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX};
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
+use rutile_types::{Collation, Datum, FieldType, MysqlType};
+
 use crate::expr::Expr;
 use crate::func::cast::is_implicit_cast;
-use crate::types::field_type::{
-    DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS,
-};
-use crate::types::{Collation, Datum, FieldType, MysqlType};
 
 /// Display width of a computed BIGINT, including the sign.
 const BIGINT_CHARS: u32 = 21;

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::types::{Collation, Datum, FieldType};
-use crate::{Error, EvalContext, Expr, Result, registry};
 use rutile_base::MemoryTracker;
 use rutile_base::checkpoint::checkpoint;
 use rutile_base::memory::CountingAllocator;
+use rutile_error::{Error, Result};
+use rutile_types::{Collation, Datum, FieldType};
+
+use crate::{EvalContext, Expr, registry};
 
 #[global_allocator]
 static ALLOCATOR: CountingAllocator<std::alloc::System> = CountingAllocator(std::alloc::System);

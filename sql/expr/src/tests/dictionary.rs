@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Int64Array, StringArray};
 use proptest::prelude::*;
+use rutile_types::{Collation, FieldType};
 
 use crate::expr::dictionary::*;
-use crate::{Collation, EvalContext, Expr, FieldType, batch, registry};
+use crate::{EvalContext, Expr, batch, registry};
 
 proptest! {
     #[test]

@@ -1,6 +1,7 @@
 //! WEIGHT_STRING() of every collation, compared with MySQL's results.
 
-use crate::Collation;
+use rutile_types::Collation;
+
 use crate::convert::convert_charset;
 
 /// `weights/check.txt` holds MySQL's checksums of the weights of sampled characters and letter-mark pairs.
@@ -30,6 +31,6 @@ fn weights_match_mysql_for_all_collations() {
         sums.sum::<u64>().to_string() != expected
     };
     let mismatches: Vec<&str> =
-        include_str!("../types/weights/check.txt").lines().filter(is_mismatch).collect();
+        include_str!("../../../types/src/text/weights/check.txt").lines().filter(is_mismatch).collect();
     assert_eq!(mismatches, [""; 0]);
 }

@@ -7,10 +7,10 @@ use std::cmp::Ordering;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_expr::func::compare::compare_datums;
-use rutile_expr::index_key::{self, KeyPart};
-use rutile_expr::row::{self, Cell, RowView};
-use rutile_expr::store_plan::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
-use rutile_expr::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, array};
+use rutile_types::index_key::{self, KeyPart};
+use rutile_types::row::{self, Cell, RowView};
+use rutile_types::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
+use rutile_types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, array};
 
 fn types() -> Vec<FieldType> {
     vec![
@@ -36,7 +36,7 @@ fn types() -> Vec<FieldType> {
 
 fn text(rng: &mut StdRng, collation: Collation) -> String {
     let alphabet: Vec<char> = match collation.charset() {
-        rutile_expr::Charset::Latin1 => "aAbB \téÉzZ1_".chars().collect(),
+        rutile_types::Charset::Latin1 => "aAbB \téÉzZ1_".chars().collect(),
         _ => "aAbB  \t\u{1}éÉß日한z1_\u{301}😀".chars().collect(),
     };
     (0..rng.random_range(0..6)).map(|_| alphabet[rng.random_range(0..alphabet.len())]).collect()
@@ -50,7 +50,7 @@ fn decimal(rng: &mut StdRng, precision: u32, scale: u8) -> Decimal {
 }
 
 fn value(rng: &mut StdRng, field_type: &FieldType) -> Datum {
-    use rutile_expr::types::field_type::Family;
+    use rutile_types::field_type::Family;
     if rng.random_range(0..8) == 0 {
         return Datum::Null;
     }

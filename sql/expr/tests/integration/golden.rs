@@ -9,10 +9,12 @@ use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use arrow::record_batch::RecordBatch;
+use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
-use rutile_expr::types::format::to_text;
-use rutile_expr::{Datum, Error, EvalContext, Expr, FieldType, OnBadValue, Result, SqlMode, array};
+use rutile_expr::{EvalContext, Expr, OnBadValue};
+use rutile_types::format::to_text;
+use rutile_types::{Datum, FieldType, SqlMode, array};
 
 use crate::parser::{parse, parse_type};
 

@@ -1,6 +1,8 @@
 //! A minimal SQL expression parser for tests.
 
-use rutile_expr::{Collation, EvalContext, Expr, FieldType, MysqlType, Result, registry};
+use rutile_error::Result;
+use rutile_expr::{EvalContext, Expr, registry};
+use rutile_types::{Collation, FieldType, MysqlType};
 
 /// Parses one expression or column type.
 struct Parser<'a> {

@@ -9,7 +9,7 @@ use std::ops::{Index, IndexMut};
 use std::sync::LazyLock;
 
 use ahash::AHashMap;
-use rutile_expr::{ExecutionStage, IoTarget, TableIo};
+use rutile_base::stage::{ExecutionStage, IoTarget, TableIo};
 
 pub use self::commands::command_counter;
 use crate::Execution;

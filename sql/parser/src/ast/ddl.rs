@@ -1,11 +1,13 @@
 //! AST of DDL statements.
 
-use rutile_expr::types::geometry::{GeometryType, SrsDefinition};
+use rutile_spatial::GeometryType;
+use rutile_types::geometry::SrsDefinition;
+use rutile_types::time::interval::IntervalUnit;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ColumnName, Expr, Ident, IntervalUnit, MaintenanceOp, ObjectName, PartitionAction, PartitionClause,
-    PartitionNames, Query,
+    ColumnName, Expr, Ident, MaintenanceOp, ObjectName, PartitionAction, PartitionClause, PartitionNames,
+    Query,
 };
 
 /// A data type as written in a column definition or a CAST.

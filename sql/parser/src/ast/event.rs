@@ -1,8 +1,9 @@
 //! AST of events. Source: MySQL manual, "CREATE EVENT Statement" and "ALTER EVENT Statement".
 
+use rutile_types::time::interval::IntervalUnit;
 use serde::{Deserialize, Serialize};
 
-use super::{AccountRef, Expr, IntervalUnit, ObjectName, ProgramBody};
+use super::{AccountRef, Expr, ObjectName, ProgramBody};
 
 /// Whether the scheduler runs an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! AST of expressions.
 
-pub use rutile_expr::func::time::unit::IntervalUnit;
+use rutile_types::function_names;
+use rutile_types::time::interval::IntervalUnit;
 
 use super::{DataType, Ident, JsonValue, Query, Window, quote_name};
 
@@ -264,8 +265,8 @@ impl Function {
         /// The built-in functions that the binder resolves itself.
         const REWRITTEN: [&str; 5] = ["adddate", "any_value", "grouping", "name_const", "subdate"];
         let name = name.to_ascii_lowercase();
-        rutile_expr::registry::exists(&name)
-            || rutile_expr::agg::is_aggregate(&name)
+        function_names::is_scalar(&name)
+            || function_names::is_aggregate(&name)
             || REWRITTEN.contains(&name.as_str())
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
-use rutile_expr::types::Collation;
+use rutile_types::Collation;
 
 use super::{ColumnName, DataType, Function, Ident, Join, ObjectName, Query, SelectItem, TableFactor};
 use crate::name_case::NameCase;

@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use rutile_base::checkpoint::{THREAD_STACK_BYTES, checkpoint};
-use rutile_expr::context::Warning;
-use rutile_expr::types::Charset;
-use rutile_expr::types::charset::printable;
+use rutile_types::Charset;
+use rutile_types::text::charset::printable;
 
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, Warning};
 
 use crate::ast::{Expr, Ident, LiteralPosition, ObjectName, SetVar};
 use crate::consumed::without_markup;

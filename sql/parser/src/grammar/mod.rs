@@ -26,14 +26,13 @@ pub(crate) mod xa;
 use std::ops::Range;
 use std::sync::Arc;
 
-use rutile_expr::context::Warning;
+use rutile_error::{Error, Result, Warning};
 
 use self::cursor::Parser;
 use super::ast::{Expr, Statement};
 use super::lexer::Tok;
 use crate::ast;
 use crate::options::ParseOptions;
-use rutile_error::{Error, Result};
 
 /// A parsed statement with its metadata.
 #[derive(Debug, Clone, PartialEq)]

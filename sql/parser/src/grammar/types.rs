@@ -1,7 +1,8 @@
 //! Parsing of data types.
 
 use rutile_error::Result;
-use rutile_expr::types::geometry::{self, GeometryType};
+use rutile_spatial::GeometryType;
+use rutile_types::geometry;
 
 use super::cursor::Parser;
 use crate::ast::{DataType, TypeName};

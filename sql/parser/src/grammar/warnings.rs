@@ -1,7 +1,6 @@
 //! Deprecation warnings raised during parsing.
 
-use rutile_error::Error;
-use rutile_expr::context::{Warning, WarningLevel};
+use rutile_error::{Error, Warning, WarningLevel};
 
 use super::cursor::Parser;
 use crate::ast::{DataType, TypeName};

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use rutile_expr::Charset;
+use rutile_types::Charset;
 
 use crate::lexer::{Lexer, Tok, Token, is_double_byte, is_space};
 use crate::options::ParseOptions;

@@ -4,17 +4,17 @@ use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rutile_expr::types::{Collation, FieldType, MysqlType};
+use rutile_error::{Error, Result};
 use rutile_expr::{EvalContext, Expr, registry};
+use rutile_parser::NameCase;
+use rutile_parser::ast;
+use rutile_schema::model::{ColumnDefault, ColumnInfo, TableInfo};
+use rutile_types::{Collation, FieldType, MysqlType};
 
 use super::scope::{Clause, Scope, ScopeChain};
 use super::{BindContext, Binder, ExprScope};
 use crate::context::{RowRules, TableRules};
 use crate::plan::schema::OutputColumn;
-use rutile_error::{Error, Result};
-use rutile_parser::NameCase;
-use rutile_parser::ast;
-use rutile_schema::model::{ColumnDefault, ColumnInfo, TableInfo};
 
 /// Binds the table's expression defaults. Returns each column's offset and its expression over the row
 /// (`Expr::Column(offset)`).
@@ -163,8 +163,7 @@ impl Binder<'_> {
     /// Binds `DEFAULT(column)` to the column's constant default. Expression defaults are rejected.
     pub(super) fn default_constant(&mut self, info: &ColumnInfo) -> Result<Expr> {
         use ColumnDefault as D;
-        let typed_null =
-            || Expr::literal(rutile_expr::types::Datum::Null, info.ty.clone().with_not_null(false));
+        let typed_null = || Expr::literal(rutile_types::Datum::Null, info.ty.clone().with_not_null(false));
         match &info.default {
             D::Null | D::CurrentTimestamp => Ok(typed_null()),
             D::None => Err(Error::NoDefaultForField { column: info.name.clone() }),

@@ -3,21 +3,21 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rutile_error::{Error, Result};
 use rutile_expr::func::json::value;
 use rutile_expr::func::json::value::JsonValueFallback;
 use rutile_expr::json_table::{JsonTableColumnSpec, JsonTableFallback, JsonTableSpec};
-use rutile_expr::types::json::{JsonPath, invalid_json_error, invalid_path_error};
-use rutile_expr::types::{Collation, FieldType, geometry, json};
 use rutile_expr::{EvalContext, Expr, OnBadValue};
+use rutile_parser::ast;
+use rutile_parser::ast::{JsonColumn, JsonFallback};
+use rutile_schema::types;
+use rutile_types::json::{JsonPath, invalid_json_error, invalid_path_error};
+use rutile_types::{Collation, FieldType, geometry, json};
 
 use super::scope::{Clause, ScopeChain};
 use super::{Binder, ExprScope};
 use crate::plan::logical::{LogicalJsonTable, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
-use rutile_parser::ast::{JsonColumn, JsonFallback};
-use rutile_schema::types;
 
 /// Length of the VARCHAR that JSON_VALUE returns without RETURNING.
 const VALUE_LENGTH: u32 = 512;

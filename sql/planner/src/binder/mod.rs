@@ -30,10 +30,14 @@ use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
+use rutile_auth::Privileges;
 use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+use rutile_expr::Expr;
 use rutile_expr::result_metadata::MetadataScope;
-use rutile_expr::types::{Charset, Collation, Datum, FieldType};
-use rutile_expr::{Expr, SqlMode};
+use rutile_parser::ast;
+use rutile_schema::model::{ColumnInfo, TableId};
+use rutile_types::{Charset, Collation, Datum, FieldType, SqlMode};
 
 use crate::optimizer;
 use crate::plan::exprs::column_expr;
@@ -42,10 +46,6 @@ use crate::plan::logical::{
 };
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{ExplainPlan, Format, PhysicalNode, PhysicalPlan, Plan, PlanBody, PlanProperties};
-use rutile_auth::Privileges;
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
-use rutile_schema::model::{ColumnInfo, TableId};
 use scope::{Clause, ScopeChain};
 
 use self::expr::search_key::SearchRole;
@@ -56,7 +56,6 @@ pub use default::{bind_all_rules, bind_defaults, bind_over_columns, bind_rules};
 pub use expr::stored_function::bind_scalar;
 pub use partition::{bind_router, partition_key};
 pub use query::as_of::evaluate_time;
-pub use rutile_expr::agg::is_aggregate;
 pub use session_dependence::session_dependent_columns;
 pub use view::{
     ViewQuery, check_view_sources, is_mergeable, preserves_base_rows, resolve_view, view_columns,

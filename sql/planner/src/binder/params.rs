@@ -10,17 +10,17 @@
 
 use std::cell::RefCell;
 
-use rutile_expr::types::decimal::DecimalLiteral;
-use rutile_expr::types::field_type::{DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, Family, LENGTH_UNSPECIFIED};
-use rutile_expr::types::number::{self, Consumed};
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
+use rutile_error::Result;
 use rutile_expr::{Expr, registry};
+use rutile_parser::ast;
+use rutile_parser::ast::{BinaryOp, UnaryOp};
+use rutile_types::decimal::{DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, DecimalLiteral};
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED};
+use rutile_types::number::{self, Consumed};
+use rutile_types::{Collation, Datum, FieldType, MysqlType};
 
 use super::{Binder, ExprScope};
 use crate::plan::DerivedParam;
-use rutile_error::Result;
-use rutile_parser::ast;
-use rutile_parser::ast::{BinaryOp, UnaryOp};
 
 /// Collects the derived type of each parameter. The first context that determines a type wins.
 pub(super) struct ParamDeriver {

@@ -4,15 +4,15 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
 use rutile_expr::Expr;
+use rutile_parser::NameCase;
+use rutile_parser::ast::ColumnName;
 
 use super::uses::ColumnSource;
 use crate::plan::OutputColumn;
 use crate::plan::logical::BoundAggregateCall;
 use crate::plan::schema::ColumnId;
-use rutile_error::{Error, Result};
-use rutile_parser::NameCase;
-use rutile_parser::ast::ColumnName;
 
 /// The clause in which a name occurs, as reported in MySQL's error messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -279,7 +279,7 @@ pub fn names_equal(a: &str, b: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use rutile_expr::types::FieldType;
+    use rutile_types::FieldType;
 
     use super::*;
 

@@ -1,14 +1,15 @@
 //! Result types of casts, unions and aggregates.
 
+use rutile_error::{Error, Result};
 use rutile_expr::func::coercion;
-use rutile_expr::types::field_type::{Family, LENGTH_UNSPECIFIED};
-use rutile_expr::types::{Charset, Collation, FieldType, MysqlType};
-use rutile_expr::{Expr, agg, registry};
+use rutile_expr::{Expr, registry};
+use rutile_operators::agg;
+use rutile_parser::ast::{DataType, TypeName};
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED};
+use rutile_types::{Charset, Collation, FieldType, MysqlType};
 
 use super::Binder;
 use crate::plan::logical::BoundAggregateCall;
-use rutile_error::{Error, Result};
-use rutile_parser::ast::{DataType, TypeName};
 
 impl Binder<'_> {
     /// Returns the common type of both sides of a UNION, or of all rows of VALUES.

@@ -5,8 +5,9 @@
 
 use std::collections::HashMap;
 
-use rutile_expr::types::FieldType;
-use rutile_expr::types::field_type::{DECIMAL_SCALE_MAX, Family};
+use rutile_types::FieldType;
+use rutile_types::decimal::DECIMAL_SCALE_MAX;
+use rutile_types::field_type::Family;
 
 /// Scales by lower-case variable name.
 #[derive(Default)]

@@ -7,8 +7,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rutile_auth::{AccountName, Privileges};
+use rutile_error::{Error, Result};
 use rutile_expr::Expr;
-use rutile_expr::types::{Charset, Collation};
+use rutile_parser::ast::{self, CheckOption, ViewAlgorithm};
+use rutile_schema::model::{TableId, TableInfo, ViewInfo};
+use rutile_types::{Charset, Collation};
 
 use super::dml::update::{DmlSource, find_source_column};
 use super::dml::view_check::ViewCondition;
@@ -21,10 +25,6 @@ use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
 use crate::plan::logical::{LogicalPlan, LogicalScan};
 use crate::plan::privileges::definer_access;
 use crate::plan::schema::{ColumnId, OutputColumn};
-use rutile_auth::{AccountName, Privileges};
-use rutile_error::{Error, Result};
-use rutile_parser::ast::{self, CheckOption, ViewAlgorithm};
-use rutile_schema::model::{TableId, TableInfo, ViewInfo};
 
 /// A view's query after name resolution.
 pub struct ViewQuery {
@@ -582,7 +582,7 @@ fn count_sources(plan: &LogicalPlan, count: &mut usize) {
 fn is_row_by_row(query: &ast::Query, select: &ast::Select) -> bool {
     let is_aggregate_or_window = |expr: &ast::Expr| match expr {
         ast::Expr::Function(function) => {
-            function.over.is_some() || rutile_expr::agg::is_aggregate(&function.name)
+            function.over.is_some() || rutile_types::function_names::is_aggregate(&function.name)
         }
         _ => false,
     };

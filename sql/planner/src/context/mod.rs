@@ -5,16 +5,15 @@ mod fast_paths;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use rutile_expr::context::Warning;
-use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
-use rutile_expr::{EvalContext, Expr, SqlMode};
+use rutile_expr::{EvalContext, Expr};
+use rutile_types::{Collation, Datum, FieldType, Locale, SqlMode, TimeZone};
 use tokio_util::sync::CancellationToken;
 
 pub use self::fast_paths::{FastPath, FastPaths};
 use crate::plan::logical::LockClause;
 use crate::plan::{AsOf, Plan};
 use rutile_auth::{AccountName, SecurityContext};
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, Warning};
 use rutile_parser::ast;
 use rutile_schema::model::binding::Bindings;
 use rutile_schema::model::partition::router::Router;

@@ -7,12 +7,13 @@
 
 use std::sync::Arc;
 
-use rutile_expr::store_plan::{can_push_down, can_push_down_aggregate};
 use rutile_expr::{Expr, vector};
+use rutile_operators::store_plan::aggregate::AggregatePhase;
+use rutile_operators::store_plan::{can_push_down, can_push_down_aggregate};
+use rutile_schema::model::HandleKind;
 
 use crate::plan::logical::{LimitClause, SortKey};
-use crate::plan::physical::{AggregateNode, AggregatePhase, Gather, PhysicalNode, PhysicalPlan, ProbeLookup};
-use rutile_schema::model::HandleKind;
+use crate::plan::physical::{AggregateNode, Gather, PhysicalNode, PhysicalPlan, ProbeLookup};
 
 /// Maximum limit of a TopN in a store.
 const HEAP_ROWS_MAX: usize = 16_384;

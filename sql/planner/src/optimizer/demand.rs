@@ -5,7 +5,7 @@
 //! stops. A demand guides only the choice among correct plans.
 
 use rutile_expr::Expr;
-use rutile_expr::types::field_type::Family;
+use rutile_types::field_type::Family;
 
 use super::cardinality::Estimates;
 use crate::plan::ApplyKind;

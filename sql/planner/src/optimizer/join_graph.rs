@@ -4,7 +4,7 @@
 use std::collections::{HashMap, HashSet};
 
 use rutile_expr::Expr;
-use rutile_expr::types::field_type::Family;
+use rutile_types::field_type::Family;
 
 use super::cardinality::Estimates;
 use crate::plan::logical::{JoinKind, LogicalJoin, LogicalPlan};

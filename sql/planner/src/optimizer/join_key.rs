@@ -1,9 +1,9 @@
 //! Hash join keys: converts both sides of an equality to values that are equal exactly when their bytes are
 //! equal.
 
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Collation, FieldType};
 use rutile_expr::{Expr, registry};
+use rutile_types::field_type::Family;
+use rutile_types::{Collation, FieldType};
 
 /// Returns both sides as hash keys, or `None` if they must be compared pair by pair.
 pub fn hash_keys(left: Expr, right: Expr, collation: Collation) -> Option<(Expr, Expr)> {

@@ -1,12 +1,12 @@
 //! Uses the key order of scans for stream aggregation and merge joins, which need no hash table.
 
 use rutile_expr::Expr;
-use rutile_expr::types::field_type::Family;
+use rutile_schema::model::{HandleKind, IndexInfo};
+use rutile_types::field_type::Family;
 
 use crate::plan::exprs::column_id;
 use crate::plan::logical::JoinKind;
 use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan, TableAccess};
-use rutile_schema::model::{HandleKind, IndexInfo};
 
 /// Makes `input` keep its order if that makes the rows of each group adjacent. Returns whether it does.
 pub fn try_stream_aggregate(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {

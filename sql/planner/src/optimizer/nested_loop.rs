@@ -5,7 +5,8 @@
 //! path of a query with constants: ranges, index merge, `<=>`, and joins of its own. For a semi or anti join it
 //! stops at the first match.
 
-use rutile_expr::{EvalContext, Expr, FieldType, registry};
+use rutile_expr::{EvalContext, Expr, registry};
+use rutile_types::FieldType;
 
 use super::rules::pull_up::hashable_key;
 use super::rules::push_down::{apply_schema, push_down};

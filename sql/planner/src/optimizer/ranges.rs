@@ -8,9 +8,9 @@
 
 use std::collections::HashSet;
 
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 use rutile_expr::{Call, Expr, timestamp};
+use rutile_types::field_type::Family;
+use rutile_types::{Collation, Datum, FieldType, MysqlType};
 
 use super::index_kind::InvertedPart;
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};

@@ -8,8 +8,8 @@
 use rutile_expr::Expr;
 use rutile_expr::func::compare::runtime_filter;
 use rutile_expr::func::compare::runtime_filter::RuntimeFilterBuilder;
-use rutile_expr::store_plan::aggregate::AggregatePhase;
-use rutile_expr::store_plan::can_push_down;
+use rutile_operators::store_plan::aggregate::AggregatePhase;
+use rutile_operators::store_plan::can_push_down;
 
 use crate::plan::logical::JoinKind;
 use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan};

@@ -11,7 +11,8 @@
 use std::sync::Arc;
 
 use rutile_expr::Expr;
-use rutile_expr::types::field_type::Family;
+use rutile_schema::model::{HandleKind, IndexInfo};
+use rutile_types::field_type::Family;
 
 use super::access_path::{AccessPath, covers, ordering_columns, seek_penalty, sort_cost, usable_indexes};
 use super::ranges::{KeyColumn, KeyMatch, count_ranges, match_key};
@@ -19,7 +20,6 @@ use crate::plan::exprs::column_id;
 use crate::plan::logical::{LogicalPlan, LogicalScan};
 use crate::plan::range::{AccessConditions, RangeExpr, SkipRead, SkipRows, SkipScan};
 use crate::plan::schema::{ColumnId, Schema};
-use rutile_schema::model::{HandleKind, IndexInfo};
 
 /// Cost of one seek, which is a request of its own.
 const SEEK_COST: f64 = 250.0;

@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 
-use rutile_expr::{Expr, FieldType, Time, TimeZone};
+use rutile_error::Result;
+use rutile_expr::Expr;
+use rutile_parser::ast;
+use rutile_schema::model::{TableId, TableInfo};
+use rutile_types::{FieldType, Time, TimeZone};
 
 use super::SubqueryKind;
 use super::physical::PhysicalPlan;
-use rutile_error::Result;
-use rutile_parser::ast;
-use rutile_schema::model::{TableId, TableInfo};
 
 /// The target of an insert: a table, possibly accessed through a view.
 #[derive(Debug, Clone)]

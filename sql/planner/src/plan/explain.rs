@@ -3,13 +3,14 @@
 use std::fmt::Write as _;
 
 use rutile_expr::Expr;
+use rutile_operators::store_plan::aggregate::AggregatePhase;
+use rutile_schema::model::IndexInfo;
 
 use super::dml::{InsertSource, InsertValue};
 use super::logical::{CteRows, JoinKind, LimitClause, LockClause, LockWaitPolicy, SortKey};
-use super::physical::{AggregatePhase, PhysicalNode, PhysicalPlan, PointKey, TableAccess};
+use super::physical::{PhysicalNode, PhysicalPlan, PointKey, TableAccess};
 use super::range::{AccessConditions, RangeExpr, RangeOp, SkipRead, SkipRows};
 use super::{ApplyKind, Plan, PlanBody, SubqueryKind};
-use rutile_schema::model::IndexInfo;
 
 /// Runtime statistics of one plan node for EXPLAIN ANALYZE, summed over all its executions.
 #[derive(Debug, Clone, Default)]

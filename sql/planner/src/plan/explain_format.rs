@@ -3,8 +3,8 @@
 use std::fmt::{self, Write as _};
 
 use rutile_base::checkpoint::checkpoint;
-use rutile_expr::types::field_type::LENGTH_UNSPECIFIED;
-use rutile_expr::types::{Collation, Datum, FieldType};
+use rutile_types::field_type::LENGTH_UNSPECIFIED;
+use rutile_types::{Collation, Datum, FieldType};
 use serde_json::{Value, json};
 
 use super::explain::{ExplainNode, PartitionsFn, RuntimeStatsFn, describe};

@@ -8,7 +8,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use rutile_base::checkpoint::checkpoint;
 use rutile_expr::Expr;
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
+use rutile_schema::model::{IndexColumnInfo, IndexInfo, PartitionInfo, TableId, TableInfo};
+use rutile_types::{Collation, Datum, FieldType, MysqlType};
 
 use super::dml::{DmlTarget, InsertSource};
 use super::explain::PartitionsFn;
@@ -16,7 +17,6 @@ use super::logical::{CteRows, LimitClause};
 use super::physical::{HashJoin, IndexLookup, PhysicalCteRead, PointKey, TableAccess};
 use super::range::{AccessConditions, RangeExpr, RangeOp, SkipRows};
 use super::{ApplyKind, OutputColumn, PhysicalNode, PhysicalPlan, Plan, PlanBody, SubqueryTiming};
-use rutile_schema::model::{IndexColumnInfo, IndexInfo, PartitionInfo, TableId, TableInfo};
 
 /// The work of describing one plan node.
 const NODE_STEPS: usize = 100;

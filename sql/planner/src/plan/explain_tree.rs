@@ -6,18 +6,19 @@
 
 use std::fmt::Write;
 
-use rutile_expr::types::FieldType;
 use rutile_expr::{Coercibility, Expr};
+use rutile_operators::store_plan::aggregate::AggregatePhase;
+use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
+use rutile_types::FieldType;
 use serde_json::{Map, Value, json};
 
 use super::dml::InsertSource;
 use super::explain::{RuntimeStats, RuntimeStatsFn};
 use super::logical::{BoundAggregateCall, CteRows, JoinKind, LimitClause, SortKey};
-use super::physical::{AggregatePhase, IndexJoin, PhysicalNode, PhysicalPlan, PointKey, TableAccess};
+use super::physical::{IndexJoin, PhysicalNode, PhysicalPlan, PointKey, TableAccess};
 use super::range::{AccessConditions, RangeExpr, RangeOp, SkipRows};
 use super::schema::OutputColumn;
 use super::{ApplyKind, Plan, PlanBody};
-use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
 
 /// One iterator in MySQL's plan tree.
 #[derive(Debug, Default)]

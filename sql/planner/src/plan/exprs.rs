@@ -339,6 +339,6 @@ pub(crate) fn depends_on_session(expr: &Expr) -> bool {
 }
 
 fn may_print_names(pattern: &Expr) -> bool {
-    let Expr::Literal { value: rutile_expr::Datum::String(text), .. } = pattern else { return true };
+    let Expr::Literal { value: rutile_types::Datum::String(text), .. } = pattern else { return true };
     NAME_SPECIFIERS.iter().any(|specifier| text.contains(specifier))
 }

@@ -3,15 +3,16 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use rutile_expr::types::{Collation, FieldType};
-use rutile_expr::{EvalContext, Expr, agg, registry, window};
+use rutile_expr::{EvalContext, Expr, registry};
+use rutile_operators::{agg, window};
+use rutile_parser::ast::IndexHintKind;
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::statistics::{TableStats, selectivity};
+use rutile_types::{Collation, FieldType};
 
 use super::AsOf;
 use super::physical::PartitionPruning;
 use super::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
-use rutile_parser::ast::IndexHintKind;
-use rutile_schema::model::{IndexInfo, TableInfo};
-use rutile_schema::statistics::{TableStats, selectivity};
 
 /// A node of the logical tree. Expressions refer to columns by id, so a node can move without renumbering.
 #[derive(Debug, Clone)]

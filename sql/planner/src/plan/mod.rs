@@ -27,9 +27,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rutile_expr::fulltext::SearchMode;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Collation, Datum, FieldType};
 use rutile_expr::{Expr, SideEffect};
+use rutile_types::field_type::Family;
+use rutile_types::{Collation, Datum, FieldType};
 
 use rutile_auth::Privileges;
 use rutile_schema::model::{IndexInfo, StoredProgram, TableInfo};

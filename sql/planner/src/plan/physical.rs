@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use rutile_expr::Expr;
-pub use rutile_expr::store_plan::aggregate::AggregatePhase;
+use rutile_operators::store_plan::aggregate::AggregatePhase;
+use rutile_schema::model::partition::router::Router;
+use rutile_schema::model::{IndexInfo, TableInfo};
 
 use super::AsOf;
 use super::logical::{
@@ -14,8 +16,6 @@ use super::logical::{
 };
 use super::range::{AccessConditions, RangeExpr};
 use super::schema::SchemaRef;
-use rutile_schema::model::partition::router::Router;
-use rutile_schema::model::{IndexInfo, TableInfo};
 
 /// A physical operator with its output schema and row estimate.
 #[derive(Debug, Clone)]

@@ -2,8 +2,8 @@
 //! than key ranges, so that a cached plan can compute its ranges from each execution's parameters.
 
 use rutile_expr::Expr;
-use rutile_expr::types::Datum;
 use rutile_schema::table::index_kind::spatial::Proximity;
+use rutile_types::Datum;
 
 /// Conditions on the leading columns of a key. All columns before the last are fixed to points. The key of a
 /// non-unique index continues with the columns of the handle.

@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
 use rutile_expr::func::coercion::common_coercibility;
 use rutile_expr::result_metadata::{Metadata, Origin};
-use rutile_expr::types::FieldType;
-use rutile_expr::types::field_type::Family;
 use rutile_expr::{Coercibility, Expr};
+use rutile_types::FieldType;
+use rutile_types::field_type::Family;
 
 /// Identifies a column within one statement. In a logical plan, `Expr::Column` holds this id regardless of
 /// which node computes the column. Physical planning replaces it by the position in the input batch.

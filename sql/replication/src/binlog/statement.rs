@@ -4,8 +4,6 @@ use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use mysql_async::binlog::events::{QueryEvent, StatusVarVal};
-use rutile_expr::SqlMode;
-use rutile_expr::types::{Charset, Collation};
 use rutile_mariadb::{Context, Ignored, Origin};
 use rutile_parser::ast::{AlterAction, FlushTarget, ObjectName, PartitionAction, Statement};
 use rutile_parser::lexer::{Tok, tokenize};
@@ -14,6 +12,7 @@ use rutile_parser::text::secrets;
 use rutile_parser::{ParseOptions, parse_one};
 use rutile_transfer::load::TableName;
 use rutile_transfer::remote::literal;
+use rutile_types::{Charset, Collation, SqlMode};
 
 use crate::scope::Scope;
 

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value};
-use rutile_expr::types::Collation;
 use rutile_parser::ast::quote_name as quoted;
 use rutile_transfer::encoding::{ColumnEncoding, encode_value};
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::{self, CHUNK_BYTES, TableLoad, TableName};
 use rutile_transfer::remote::literal;
+use rutile_types::Collation;
 
 use super::context::Job;
 use super::progress::TableProgress;

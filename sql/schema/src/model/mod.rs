@@ -29,7 +29,7 @@ pub(crate) mod view;
 use std::sync::Arc;
 
 use rutile_expr::convert::assignment::implicit_default;
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, TimeZone, format};
+use rutile_types::{Collation, Datum, FieldType, MysqlType, Time, TimeZone, format};
 use serde::{Deserialize, Serialize};
 
 pub use self::auto_random::{AutoRandom, PRE_SPLIT_REGIONS};

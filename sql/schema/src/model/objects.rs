@@ -249,8 +249,8 @@ mod tests {
 
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
-    use rutile_expr::types::Collation;
     use rutile_parser::ast::ReferentialAction;
+    use rutile_types::Collation;
 
     use super::*;
     use crate::model::{CatalogChange, ForeignKeyInfo, InfoSchema, SchemaState, TableKind};

@@ -2,16 +2,15 @@
 //!
 //! Triggers are part of their table's definition. The other programs are catalog records of their own.
 
-use rutile_expr::SqlMode;
-use rutile_expr::types::{Collation, FieldType};
+use rutile_error::Result;
 use rutile_parser::NameCase;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{BodyKind, Program};
+use rutile_parser::ast::{DataAccess, ParameterMode, ProgramKind, TriggerEvent, TriggerTiming};
+use rutile_types::{Collation, FieldType, SqlMode};
 use serde::{Deserialize, Serialize};
 
 use super::{DatabaseId, TableInfo};
-use rutile_error::Result;
-use rutile_parser::ast::{DataAccess, ParameterMode, ProgramKind, TriggerEvent, TriggerTiming};
 
 /// The identity of a procedure, function or event.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

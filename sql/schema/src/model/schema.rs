@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
+use rutile_auth::{Account, AccountName, AccountSet};
 use rutile_base::Reservation;
-use rutile_expr::types::geometry::SpatialSystems;
+use rutile_parser::NameCase;
+use rutile_parser::ast::ProgramKind;
+use rutile_types::geometry::SpatialSystems;
 
 use super::objects::Objects;
 use super::{
@@ -15,9 +18,6 @@ use crate::model::implied_locks::ImpliedLocks;
 use crate::model::job::DdlJob;
 use crate::model::resource_group::ResourceGroups;
 use crate::model::variables::StoredVariables;
-use rutile_auth::{Account, AccountName, AccountSet};
-use rutile_parser::NameCase;
-use rutile_parser::ast::ProgramKind;
 
 /// One difference between two schema versions.
 #[derive(Debug, Clone)]

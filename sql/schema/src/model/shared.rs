@@ -138,7 +138,7 @@ impl TableInfo {
 
 #[cfg(test)]
 mod tests {
-    use rutile_expr::types::{Collation, FieldType};
+    use rutile_types::{Collation, FieldType};
 
     use super::*;
     use crate::model::{ColumnId, TableId, TableKind};

@@ -4,7 +4,7 @@
 //! [shared](super::shared), because a restart need not find the same ones. It also ignores the name, IDs and version of a table,
 //! so that RENAME and TRUNCATE need no room.
 
-use rutile_expr::types::FieldType;
+use rutile_types::FieldType;
 
 use super::binding::{Binding, Bindings};
 use super::partition::{PartitionInput, PartitionValue, PartitionValues};

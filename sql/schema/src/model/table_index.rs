@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use rutile_expr::types::Collation;
+use rutile_types::Collation;
 
 use super::{DatabaseInfo, TableId, TableInfo};
 

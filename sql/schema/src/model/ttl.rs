@@ -1,7 +1,7 @@
 //! The definition of a table's row expiry (time to live), with TiDB's options.
 
-use rutile_expr::func::time::unit::{Interval, IntervalUnit};
-use rutile_expr::types::{Datum, Time, TimeZone};
+use rutile_types::time::interval::{Interval, IntervalUnit};
+use rutile_types::{Datum, Time, TimeZone};
 use serde::{Deserialize, Serialize};
 
 use super::{ColumnId, ColumnInfo, TableInfo};
@@ -75,7 +75,7 @@ impl TableInfo {
 
 #[cfg(test)]
 mod tests {
-    use rutile_expr::types::{FieldType, MysqlType};
+    use rutile_types::{FieldType, MysqlType};
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The stored values of global variables. The catalog treats them as text; the SQL server interprets them.
 
-use rutile_expr::SystemZone;
+use rutile_types::SystemZone;
 use serde::{Deserialize, Serialize};
 
 use super::replica::ReplicaJob;

@@ -1,9 +1,9 @@
 //! View metadata.
 
 use rutile_error::Result;
-use rutile_expr::types::Collation;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
+use rutile_types::Collation;
 use serde::{Deserialize, Serialize};
 
 use rutile_parser::ast::{CheckOption, ViewAlgorithm};

@@ -7,8 +7,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use rutile_expr::index_key::{self, KeyPart};
-use rutile_expr::types::{Datum, FieldType};
+use rutile_types::index_key::{self, KeyPart};
+use rutile_types::{Datum, FieldType};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ColumnId, IndexId, IndexInfo, TableInfo};

@@ -11,9 +11,9 @@
 use std::cell::OnceCell;
 
 use rutile_expr::convert::assignment;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{Call, EvalContext, Expr, convert};
+use rutile_types::field_type::Family;
+use rutile_types::{Datum, FieldType, MysqlType};
 
 use super::histogram::{NULL_KEY, RangeBound};
 use super::model::{ColumnStats, IndexStats, TableStats, encode_key};

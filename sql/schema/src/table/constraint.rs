@@ -6,18 +6,17 @@
 
 use std::sync::Arc;
 
-use rutile_expr::context::WarningLevel;
+use rutile_error::{Error, Result, WarningLevel};
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::func::json::schema::explain_violation;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::geometry::Stored;
-use rutile_expr::types::{Datum, FieldType, MysqlType, Time, TimeZone};
-use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, ValueCharge};
+use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, ValueCharge};
+use rutile_spatial::Stored;
+use rutile_types::field_type::Family;
+use rutile_types::{Datum, FieldType, MysqlType, SqlMode, Time, TimeZone};
 
 use super::index_kind::multi_valued;
 use crate::model::{ColumnDefault, ColumnInfo, TableInfo};
-use rutile_error::{Error, Result};
 
 /// Returns the evaluation context for INSERT, UPDATE and DELETE. Invalid values are errors in strict mode; in
 /// non-strict mode or with IGNORE they are adjusted with a warning.
@@ -186,7 +185,7 @@ fn constant(eval: &EvalContext, bytes: &[u8], column: &ColumnInfo) -> Result<Dat
             (Datum::from(text), FieldType::varchar(text.len() as u32, eval.connection_collation))
         }
         _ => {
-            let ty = FieldType::varchar(bytes.len() as u32, rutile_expr::Collation::Binary);
+            let ty = FieldType::varchar(bytes.len() as u32, rutile_types::Collation::Binary);
             (Datum::Bytes(bytes.to_vec()), ty)
         }
     };

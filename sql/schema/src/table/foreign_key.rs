@@ -8,11 +8,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
-use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{EvalContext, OnBadValue};
+use rutile_parser::ast::ReferentialAction;
 use rutile_proto::key::KeyRange;
+use rutile_types::{Datum, FieldType, MysqlType};
 
 use super::index::{encode_value, handle_of_values, index_prefix, unique_key};
 use super::index_kind::handle_of_entry;
@@ -20,8 +22,6 @@ use super::row::{decode_row, handle_of_row_key, row_key, row_prefix};
 use crate::model::{
     ColumnId, ForeignKeyInfo, HandleKind, IndexColumnInfo, IndexInfo, InfoSchema, Referrer, TableInfo,
 };
-use rutile_error::{Error, Result};
-use rutile_parser::ast::ReferentialAction;
 
 /// A foreign key, seen from the child.
 pub struct ParentKey<'a> {

@@ -5,23 +5,23 @@
 //! sort keys, truncated to the index prefix length.
 //!
 //! Value: `flags ‖ [handle length (2 B) ‖ handle] ‖ restore`. A distinct entry stores its handle in the
-//! value. `restore` is a row value (see `rutile_expr::row`) with the columns that cannot be recovered from
+//! value. `restore` is a row value (see `rutile_types::row`) with the columns that cannot be recovered from
 //! their sort keys, for use by covering reads. They include those of the primary key if
 //! `IndexInfo::covers_primary_key` is set.
 
 use bytes::Bytes;
+use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
-use rutile_expr::index_key::{self, KeyPart};
-use rutile_expr::row::RowView;
-use rutile_expr::store_plan::scan::{HAS_HANDLE, split_value};
-use rutile_expr::types::format::to_text;
-use rutile_expr::types::{Datum, FieldType};
 use rutile_proto::codec;
 use rutile_proto::key::KeyRange;
+use rutile_types::format::to_text;
+use rutile_types::index_key::{self, KeyPart};
+use rutile_types::row::RowView;
+use rutile_types::scan::{HAS_HANDLE, split_value};
+use rutile_types::{Datum, FieldType};
 
 use super::row::{self, Handle, PREFIX_LEN};
 use crate::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
-use rutile_error::{Error, Result};
 
 /// An encoded index entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -211,7 +211,7 @@ pub(super) fn write_value(
     let columns: Vec<(i64, &Datum)> =
         restored_parts(table, index).map(|p| (p.column.0, &row[p.offset])).collect();
     if !columns.is_empty() {
-        rutile_expr::row::encode(&columns, value);
+        rutile_types::row::encode(&columns, value);
     }
     Ok(())
 }

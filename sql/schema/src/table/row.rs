@@ -6,11 +6,11 @@
 
 use bytes::Bytes;
 use rutile_expr::EvalContext;
-use rutile_expr::row::{Cell, RowView, decode_value};
-pub use rutile_expr::store_plan::scan::{PREFIX_LEN, RECORD_PREFIX_SEP};
-use rutile_expr::types::Datum;
 use rutile_proto::codec;
 use rutile_proto::key::KeyRange;
+use rutile_types::Datum;
+use rutile_types::row::{Cell, RowView, decode_value};
+pub use rutile_types::scan::{PREFIX_LEN, RECORD_PREFIX_SEP};
 
 use super::constraint::origin_default;
 use crate::model::{HandleKind, TableId, TableInfo};
@@ -166,7 +166,7 @@ pub fn encode_row(table: &TableInfo, row: &[Datum]) -> Result<Bytes> {
         columns.push((column.id.0, &row[offset]));
     }
     let mut value = Vec::new();
-    rutile_expr::row::encode(&columns, &mut value);
+    rutile_types::row::encode(&columns, &mut value);
     Ok(value.into())
 }
 

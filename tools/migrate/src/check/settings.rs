@@ -4,11 +4,11 @@ use std::collections::HashMap;
 
 use mysql_async::Row;
 use mysql_async::prelude::Queryable;
-use rutile_expr::SqlMode;
 use rutile_replication::accounts::try_statement;
 use rutile_replication::source::{Source, text};
 use rutile_transfer::error::Result;
 use rutile_transfer::remote::{RemoteServer, literal};
+use rutile_types::SqlMode;
 
 use super::findings::Findings;
 use super::findings::Level::{Note, Problem, Warning};

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use rutile_expr::SqlMode;
 use rutile_parser::ast::{Expr, SetItem, Statement, VarScope, quote_name as quoted};
 use rutile_parser::lexer::Tok;
 use rutile_parser::{ParseOptions, parse_one};
@@ -19,6 +18,7 @@ use rutile_schema::model::replica::is_system_database;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::output::counted;
 use rutile_transfer::remote::{RemoteServer, client_error, error_code, literal};
+use rutile_types::SqlMode;
 
 use super::findings::Findings;
 use super::findings::Level::{self, Note, Problem, Warning};

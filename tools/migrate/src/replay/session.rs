@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use mysql_async::consts::ColumnType;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
-use rutile_expr::SqlMode;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::quote_name as quoted;
 use rutile_replication::source::{Flavor, text};
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::remote::error_code;
+use rutile_types::SqlMode;
 
 use super::answer::Answer;
 use super::statement::Objects;

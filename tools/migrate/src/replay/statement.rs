@@ -7,7 +7,6 @@ use std::collections::HashSet;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
-use rutile_expr::Charset;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Function;
 use rutile_parser::keywords::keyword;
@@ -17,6 +16,7 @@ use rutile_replication::accounts::{has_any, is_partial_revoke};
 use rutile_replication::source::{Source, text};
 use rutile_schema::model::replica::is_system_database;
 use rutile_transfer::error::Result;
+use rutile_types::Charset;
 
 pub const SIDE_EFFECTS: &str = "could write, lock or wait";
 pub const SYSTEM_TABLES: &str = "read system tables or databases that are not followed";

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
-use rutile_expr::types::Collation;
 use rutile_parser::ast::quote_name as quoted;
 use rutile_replication::schema::Schema;
 use rutile_replication::scope::{Scope, is_one_of};
@@ -13,6 +12,7 @@ use rutile_replication::source::{Flavor, text};
 use rutile_transfer::error::Result;
 use rutile_transfer::load::TableName;
 use rutile_transfer::remote::literal;
+use rutile_types::Collation;
 
 /// The kind of a column, which determines how its values are compared and written as literals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

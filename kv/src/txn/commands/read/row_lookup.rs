@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use rutile_expr::index_key;
-use rutile_expr::store_plan::scan::{INDEX_ID_LEN, PREFIX_LEN, RECORD_PREFIX_SEP, split_value};
 use rutile_proto::kvrpcpb::{Context, KvPair, RowLookup};
 use rutile_proto::{key, metapb};
+use rutile_types::index_key;
+use rutile_types::scan::{INDEX_ID_LEN, PREFIX_LEN, RECORD_PREFIX_SEP, split_value};
 
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{AccountChange, AccountCommand};
-use crate::instance::now_micros;
 use rutile_auth::{
     AccountName, AccountSet, DYNAMIC, GlobalPrivilege as Global, Grants, Privileges, Restrictions,
     SecurityContext, dynamic,
 };
-use rutile_error::{Error, Result};
-use rutile_expr::context::WarningLevel;
+use rutile_error::{Error, Result, WarningLevel};
 use rutile_parser::ast::{Grant, GrantLevel, ProgramKind, Revoke, SetRole};
 use rutile_parser::{NameCase, ast};
 use rutile_schema::model::InfoSchema;
+
+use super::{AccountChange, AccountCommand};
+use crate::instance::now_micros;
 
 /// The privilege level of a GRANT or REVOKE.
 enum GrantScope {

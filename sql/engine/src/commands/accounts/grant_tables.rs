@@ -14,10 +14,10 @@ use rutile_auth::{AccountName, AccountSet, Privileges};
 use rutile_catalog::service::account_changes;
 use rutile_ddl::{logging, mysql_tables};
 use rutile_error::{Error, Result};
-use rutile_expr::array::datum_at;
-use rutile_expr::types::format;
 use rutile_parser::ast::{self, Delete, Expr, ObjectName, Statement, TableFactor, TableRef, quote_name};
 use rutile_parser::{ParseOptions, parse_first, parse_one};
+use rutile_types::array::datum_at;
+use rutile_types::format;
 
 use super::{AccountChange, AccountCommand};
 use crate::commands::{Caller, OkInfo, QueryResult, audit, privileges, table_locks};

@@ -7,14 +7,6 @@
 use std::collections::BTreeMap;
 
 use ahash::AHashMap;
-use rutile_expr::array::datum_at;
-use rutile_expr::types::format;
-use serde_json::{Map, Value};
-
-use super::grant::check_restrictions;
-use crate::commands::{Caller, QueryResult, audit};
-use crate::instance::now_micros;
-use crate::runner::StatementRequest;
 use rutile_auth::{
     Account, AccountName, AccountOptions, AccountSet, AuthPlugin, GlobalPrivilege as Global, Privileges,
     Restrictions, Tls,
@@ -24,6 +16,14 @@ use rutile_ddl::logging;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::ProgramKind;
 use rutile_parser::{NameCase, ParseOptions, parse_one};
+use rutile_types::array::datum_at;
+use rutile_types::format;
+use serde_json::{Map, Value};
+
+use super::grant::check_restrictions;
+use crate::commands::{Caller, QueryResult, audit};
+use crate::instance::now_micros;
+use crate::runner::StatementRequest;
 
 /// A row of a grant table, keyed by lowercase column name. NULL values are omitted.
 struct GrantTableRow(AHashMap<String, String>);

@@ -11,17 +11,16 @@ mod users;
 
 use std::sync::atomic::Ordering;
 
-use rutile_base::checkpoint::checkpoint;
-
-use crate::runner::Frame;
 use rutile_auth::{AccountName, AccountSet};
+use rutile_base::checkpoint::checkpoint;
 use rutile_catalog::service::account_changes;
 use rutile_ddl::{account_name, logging};
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, WarningLevel};
 use rutile_executor::context::{Output, StatementContext};
-use rutile_expr::context::WarningLevel;
 use rutile_parser::ast;
 use rutile_parser::ast::Statement;
+
+use crate::runner::Frame;
 
 /// The work of changing one account, which may hash a password, in the units of [`checkpoint`].
 const ACCOUNT_STEPS: usize = 10_000;

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rutile_expr::context::WarningLevel;
+use rutile_auth::{Account, AccountName, AccountSet, GlobalPrivilege as Global};
+use rutile_error::{Error, Result, WarningLevel};
+use rutile_parser::ast;
+use rutile_parser::ast::SetRole;
 
 use super::{AccountChange, AccountCommand};
 use crate::runner::Identity;
-use rutile_auth::{Account, AccountName, AccountSet, GlobalPrivilege as Global};
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
-use rutile_parser::ast::SetRole;
 
 /// Returns error 3523 for an unknown role.
 pub(super) fn unknown_role_error(name: &AccountName) -> Error {

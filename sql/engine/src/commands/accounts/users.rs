@@ -3,24 +3,23 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use rutile_expr::context::WarningLevel;
-use rutile_expr::types::json::{self, JsonParseError};
-use rutile_expr::types::{Collation, Datum, FieldType};
-
-use super::{AccountChange, AccountCommand};
-use crate::instance::now_micros;
-use crate::show::ShowResult;
 use rutile_auth::{Account, AccountName, AccountOptions, AccountSet, AuthPlugin, PastPassword, Tls};
 use rutile_auth::{
     GlobalPrivilege as Global,
     password::{hash_password, is_hash, random_password, verify},
 };
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, WarningLevel};
 use rutile_executor::context::Output;
 use rutile_parser::ast::{self, ProgramKind};
 use rutile_parser::ast::{AuthOption, CreateUser, PasswordOption, SetPassword, TlsRequirement, UserLimit};
 use rutile_schema::model::resource_group::{DEFAULT_KEY, group_key};
 use rutile_schema::model::{NameHash, StoredProgram, TableInfo, TableKey};
+use rutile_types::json::{self, JsonParseError};
+use rutile_types::{Collation, Datum, FieldType};
+
+use super::{AccountChange, AccountCommand};
+use crate::instance::now_micros;
+use crate::show::ShowResult;
 
 pub(super) const EXISTS: &str = "User account already exists";
 const MISSING: &str = "User account does not exist";

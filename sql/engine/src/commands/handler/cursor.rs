@@ -1,10 +1,10 @@
 //! The position of a HANDLER in an index, and the query that continues from it (keyset pagination).
 
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, FieldType};
 use rutile_parser::ast::{BinaryOp, ColumnName, Expr, HandlerStart, Literal, OrderItem, TableFactor};
 use rutile_planner::plan::logical::row_key_type;
 use rutile_schema::model::{IndexInfo, TableId, TableInfo};
+use rutile_types::field_type::Family;
+use rutile_types::{Datum, FieldType};
 
 /// One of the columns by which a cursor orders the rows.
 #[derive(Debug, Clone, PartialEq)]

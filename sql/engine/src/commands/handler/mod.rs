@@ -8,17 +8,10 @@ mod cursor;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use rutile_expr::OnBadValue;
-use rutile_expr::array::datum_at;
-use rutile_expr::types::Datum;
-
-use self::cursor::{Position, RowOrder, Scan};
-use crate::commands::{Caller, QueryResult};
-use crate::runner::{StatementRequest, authorize, planning};
-use crate::transaction::OpenTransaction;
 use rutile_cluster::metadata_lock::{LockOwner, LockSet, LockWait};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext};
+use rutile_expr::OnBadValue;
 use rutile_parser::NameCase;
 use rutile_parser::ast::{
     Expr, FlushTarget, HandlerRead, HandlerStart, IndexHint, IndexHintKind, IndexHintScope, Limit, Literal,
@@ -29,6 +22,13 @@ use rutile_planner::plan::schema::Schema;
 use rutile_schema::model::lock::{LockMode, LockRequest};
 use rutile_schema::model::{IndexInfo, InfoSchema, TableInfo, TableKind};
 use rutile_schema::table::constraint::{self, ColumnSlot};
+use rutile_types::Datum;
+use rutile_types::array::datum_at;
+
+use self::cursor::{Position, RowOrder, Scan};
+use crate::commands::{Caller, QueryResult};
+use crate::runner::{StatementRequest, authorize, planning};
+use crate::transaction::OpenTransaction;
 
 /// Memory charged for a handler besides its name, mostly for the key in its cursor.
 const HANDLER_BYTES: usize = 4 << 10;

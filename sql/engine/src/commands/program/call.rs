@@ -8,12 +8,12 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::{ResultRows, StatementContext};
 use rutile_expr::Expr;
 use rutile_expr::ValueCharge;
-use rutile_expr::array::array_from_datums;
-use rutile_expr::types::{Datum, FieldType};
 use rutile_parser::ast::{self, AssignmentTarget, Call, ParameterMode, ProgramKind};
 use rutile_planner::binder::bind_scalar;
 use rutile_planner::plan::{OutputColumn, Schema};
 use rutile_schema::model::StoredProgram;
+use rutile_types::array::array_from_datums;
+use rutile_types::{Datum, FieldType};
 
 use super::compiled::Compiled;
 use super::interpreter;

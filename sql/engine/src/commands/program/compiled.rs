@@ -10,11 +10,11 @@ use rutile_base::memory::measure;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_error::{Error, Result};
 use rutile_expr::Expr;
-use rutile_expr::types::FieldType;
 use rutile_parser::NameCase;
 use rutile_parser::ast::{Program, Statement, VariableKind};
 use rutile_schema::model::{StoredProgram, TableId, TableInfo};
 use rutile_schema::types::{DefaultCollations, variable_type};
+use rutile_types::FieldType;
 
 use super::environment::EnvironmentCache;
 use crate::plan_cache::RetiredDefinitions;

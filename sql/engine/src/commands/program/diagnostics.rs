@@ -1,11 +1,10 @@
 //! The diagnostics area and its stack: SIGNAL, RESIGNAL and GET DIAGNOSTICS. Source: MySQL manual, "Condition Handling".
 
-use rutile_error::{Error, Result};
+use rutile_error::{Error, Result, Warning, WarningLevel};
 use rutile_executor::context::StatementContext;
-use rutile_expr::context::{Warning, WarningLevel};
 use rutile_expr::convert::assignment::{AssignTarget, assign};
-use rutile_expr::types::{Collation, Datum, FieldType};
 use rutile_parser::ast::{GetDiagnostics, Signal};
+use rutile_types::{Collation, Datum, FieldType};
 
 use super::call;
 use crate::commands::Caller;

@@ -7,9 +7,8 @@ use parking_lot::Mutex;
 use rutile_auth::{AccountName, Privileges};
 use rutile_error::{Error, Result};
 use rutile_executor::system_tables::programs::can_read_routine;
-use rutile_expr::SqlMode;
-use rutile_expr::types::Collation;
 use rutile_parser::ast::{ProgramKind, VariableKind};
+use rutile_types::{Collation, SqlMode};
 
 use super::compiled::Compiled;
 use crate::runner::state::SessionState;

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use mysql_common::constants::StatusFlags;
 use rutile_base::Reservation;
-use rutile_expr::types::Charset;
+use rutile_types::Charset;
 use tokio::sync::mpsc;
 
 pub(crate) use self::compiled::ProgramCache;

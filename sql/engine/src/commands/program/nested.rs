@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 use futures::future::BoxFuture;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Programs, StatementContext};
-use rutile_expr::types::Datum;
 use rutile_expr::{Call, Warnings};
 use rutile_parser::ast::TriggerTiming;
 use rutile_planner::plan::Plan;
 use rutile_schema::model::TableInfo;
 use rutile_schema::model::program::TriggerInfo;
+use rutile_types::Datum;
 
 use super::compiled::ProgramCache;
 use super::interpreter::Activation;

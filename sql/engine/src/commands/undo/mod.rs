@@ -13,11 +13,11 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::{IsolationLevel, StatementContext, StatementTxn};
 use rutile_executor::system_tables::{opt_string, string, uint};
 use rutile_executor::writer::reversal::{Obstacle, Reversal};
-use rutile_expr::types::Datum;
 use rutile_parser::ast::{Expr, ObjectName, Undo};
 use rutile_planner::binder::bind_all_rules;
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::TableKind;
+use rutile_types::Datum;
 
 use super::{Caller, QueryResult, history};
 use crate::runner::{Frame, StatementRequest};

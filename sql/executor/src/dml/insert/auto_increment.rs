@@ -14,14 +14,14 @@
 
 use std::collections::BTreeSet;
 
-use rutile_expr::{Datum, SqlMode};
-
-use crate::context::StatementContext;
 use rutile_catalog::auto_id;
 use rutile_cluster::auto_increment::Series;
 use rutile_error::{Error, Result};
 use rutile_planner::context::VariableScope;
 use rutile_schema::model::{ColumnInfo, TableInfo};
+use rutile_types::{Datum, SqlMode};
+
+use crate::context::StatementContext;
 
 /// Largest interval that is allocated for an unknown number of rows.
 const INTERVAL_VALUES_MAX: u64 = 65_535;

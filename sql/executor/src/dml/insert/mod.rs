@@ -5,12 +5,21 @@ mod bulk_load;
 
 use std::collections::VecDeque;
 
+use rutile_base::cpu;
+use rutile_catalog::auto_id;
+use rutile_error::{Error, Result};
+use rutile_expr::convert::assignment::implicit_default;
+use rutile_expr::{EvalContext, Expr, ValueCharge};
+use rutile_parser::ast::TriggerEvent;
+use rutile_planner::plan::dml::InsertView;
+use rutile_planner::plan::{InsertPlan, InsertSource, InsertValue, PhysicalPlan};
+use rutile_schema::model::{ColumnDefault, ColumnInfo, HandleKind, IndexInfo, TableInfo};
+use rutile_schema::table::constraint::{ColumnSlot, RowContext};
+use rutile_schema::table::{Handle, Row, constraint, index};
+use rutile_types::{Datum, FieldType};
+
 use self::auto_increment::IdGenerator;
 use self::bulk_load::BulkLoadState;
-use rutile_base::cpu;
-use rutile_expr::convert::assignment::implicit_default;
-use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr, FieldType, ValueCharge};
 
 use super::insert;
 use super::source::{CHUNK_BYTES, CHUNK_ROWS, RowSource};
@@ -20,14 +29,6 @@ use crate::dml::triggers;
 use crate::operator::ExecContext;
 use crate::writer::cascade::RowChange;
 use crate::writer::{KeyMode, TableWriter, UniqueConflict};
-use rutile_catalog::auto_id;
-use rutile_error::{Error, Result};
-use rutile_parser::ast::TriggerEvent;
-use rutile_planner::plan::dml::InsertView;
-use rutile_planner::plan::{InsertPlan, InsertSource, InsertValue, PhysicalPlan};
-use rutile_schema::model::{ColumnDefault, ColumnInfo, HandleKind, IndexInfo, TableInfo};
-use rutile_schema::table::constraint::{ColumnSlot, RowContext};
-use rutile_schema::table::{Handle, Row, constraint, index};
 
 /// Runs an INSERT, REPLACE or LOAD DATA and records the outcome in the statement's effects.
 ///

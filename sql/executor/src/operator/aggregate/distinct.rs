@@ -7,13 +7,13 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
+use rutile_error::{Error, Result};
 use rutile_expr::Expr;
-use rutile_expr::store_plan::aggregate::{AggregatePhase, Grouping};
-use rutile_expr::types::FieldType;
+use rutile_operators::store_plan::aggregate::{AggregatePhase, Grouping};
+use rutile_types::FieldType;
 
 use super::{in_plan_order, keys, spilling};
 use crate::operator::{ExecContext, RowStream};
-use rutile_error::{Error, Result};
 
 /// Estimated overhead per row in the set of seen rows.
 const SEEN_ROW_BYTES: usize = 48;

@@ -7,12 +7,13 @@
 use arrow::compute::{not, nullif, partition};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
+use rutile_error::{Error, Result};
 use rutile_expr::Expr;
-use rutile_expr::store_plan::aggregate::ComputedInput;
+use rutile_operators::store_plan::aggregate::ComputedInput;
+use rutile_types::array;
 
 use crate::operator::row_set::RowSet;
-use crate::operator::{ExecContext, RowStream, filter};
-use rutile_error::{Error, Result};
+use crate::operator::{ExecContext, RowStream};
 
 /// Replaces the repeated arguments in `rows`, which have the columns of `input`. `is_streaming` says that the rows of a
 /// group are adjacent.
@@ -65,7 +66,7 @@ impl Deduplicator {
                 seen.insert(rows, &self.ctx).await?;
             }
         }
-        Ok(Some(filter::batch(&batch.schema(), columns, batch.num_rows())?))
+        Ok(Some(array::from_arrays(&batch.schema(), columns, batch.num_rows())?))
     }
 }
 

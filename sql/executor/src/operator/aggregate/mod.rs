@@ -15,24 +15,26 @@ use arrow::datatypes::SchemaRef as ArrowSchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::row::{RowConverter, Rows, SortField};
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::store_plan::aggregate::{AggregatePhase, ComputedInput, Grouping};
-use rutile_expr::types::field_type::Family;
-use rutile_expr::{Expr, registry};
+use rutile_error::{Error, Result};
+use rutile_expr::{Expr, batch, registry};
+use rutile_operators::adapter;
+use rutile_operators::store_plan::aggregate::{AggregatePhase, ComputedInput, Grouping};
+use rutile_planner::plan::logical::BoundAggregateCall;
+use rutile_planner::plan::physical::{AggregateNode, PhysicalNode, PhysicalPlan};
+use rutile_types::field_type::Family;
+use rutile_types::{array, batch_size};
 
 use self::distinct::SeenRows;
 use super::scan::gather;
 use super::small_input::Buffered;
-use super::{ExecContext, RowStream, datafusion, filter, memory_queue, small_input, sort};
+use super::{ExecContext, RowStream, filter, memory_queue, small_input, sort};
 use crate::operator;
-use rutile_error::{Error, Result};
-use rutile_planner::plan::logical::BoundAggregateCall;
-use rutile_planner::plan::physical::{AggregateNode, PhysicalNode, PhysicalPlan};
 
 pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let schema = plan.schema.arrow();
     if node.group.is_empty() && node.calls.is_empty() {
         // A single group with no output columns.
-        let batch = filter::batch(&schema, Vec::new(), 1)?;
+        let batch = array::from_arrays(&schema, Vec::new(), 1)?;
         return Ok(futures::stream::once(async move { Ok(batch) }).boxed());
     }
     let hashed = (!node.is_streaming && ctx.has_demand()).then(|| input_context(node, plan, ctx));
@@ -56,7 +58,7 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
                 let group = node.group.clone();
                 let schema = Arc::clone(&schema);
                 let eval = Arc::clone(&ctx.eval);
-                input.map(move |batch| filter::project(&batch?, &group, &schema, &eval)).boxed()
+                input.map(move |batch| batch::project(&batch?, &group, &schema, &eval)).boxed()
             }
         };
         let seen = SeenRows::new(node.group.iter().map(Expr::field_type), ctx);
@@ -146,11 +148,11 @@ async fn spilling(
     // Spilled groups are merged like sorted rows.
     let memory = &ctx.statement.memory;
     let task = match sort::merge_batch_rows(sample.as_slice(), memory) {
-        datafusion::BATCH_ROWS_MAX => ctx.task(),
-        rows => datafusion::task_context_with_batches(memory, rows),
+        batch_size::BATCH_ROWS_MAX => ctx.task(),
+        rows => adapter::task_context_with_batches(memory, rows),
     };
     let input = memory_queue::with_waiting(input, ctx);
-    datafusion::execute(grouping.operator(stage, datafusion::input(input, input_schema))?, &task)
+    adapter::execute(grouping.operator(stage, adapter::input(input, input_schema))?, &task)
 }
 
 /// Converts complete groups to the plan's schema; see [`Grouping::order`].
@@ -168,7 +170,7 @@ fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx:
         match small_input::read(input, &ctx.statement).await? {
             Buffered::Small(batches) => {
                 let rows =
-                    filter::project(&concat_batches(&input_schema, &batches)?, &group, &schema, &ctx.eval)?;
+                    batch::project(&concat_batches(&input_schema, &batches)?, &group, &schema, &ctx.eval)?;
                 let distinct = SeenRows::new(group.iter().map(Expr::field_type), &ctx).insert(&rows, &ctx);
                 Ok::<_, Error>(futures::stream::iter([distinct]).boxed())
             }

@@ -11,19 +11,19 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use rutile_expr::agg::AggregateCall;
-use rutile_expr::operator::BATCH_ROWS_MAX;
-use rutile_expr::store_plan::aggregate::{AggregatePhase, Grouping};
-use rutile_expr::store_plan::can_push_down_aggregate;
-use rutile_expr::types::field_type::Family;
+use rutile_error::Result;
 use rutile_expr::{Expr, Warnings};
+use rutile_operators::agg::AggregateCall;
+use rutile_operators::store_plan::aggregate::{AggregatePhase, Grouping};
+use rutile_operators::store_plan::can_push_down_aggregate;
+use rutile_planner::plan::logical::BoundAggregateCall;
+use rutile_planner::plan::physical::AggregateNode;
+use rutile_types::batch_size::BATCH_ROWS_MAX;
+use rutile_types::field_type::Family;
 
 use super::{compute, distinct_args, run};
 use crate::operator::parallel::{self, MORSEL_BYTES_MAX, MORSEL_ROWS_MAX};
 use crate::operator::{ExecContext, RowStream};
-use rutile_error::Result;
-use rutile_planner::plan::logical::BoundAggregateCall;
-use rutile_planner::plan::physical::AggregateNode;
 
 /// Number of rows from which the size of the groups is estimated. A shorter input needs no jobs.
 const SAMPLE_ROWS: usize = BATCH_ROWS_MAX;

@@ -15,16 +15,17 @@ use datafusion_physical_plan::SpillManager;
 use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
 use futures::StreamExt;
 use rutile_base::Reservation;
-use rutile_expr::error::from_datafusion;
-use rutile_expr::operator::string_bytes;
-use rutile_expr::window::{self, Lookahead, PartitionProgress, WindowFunction, WindowRows};
-use rutile_expr::{EvalContext, Expr, registry};
-
-use crate::operator;
-use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::{Error, Result};
+use rutile_expr::{EvalContext, Expr, registry};
+use rutile_operators::error::from_datafusion;
+use rutile_operators::window::{self, Lookahead, PartitionProgress, WindowFunction, WindowRows};
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::PhysicalWindow;
+use rutile_types::array;
+use rutile_types::batch_size::string_bytes;
+
+use crate::operator;
+use crate::operator::{ExecContext, RowStream};
 
 /// Estimated bytes per row for one function's result and frame.
 const RESULT_BYTES: usize = 32;
@@ -180,7 +181,7 @@ impl WindowState {
                 self.pending.iter_mut().filter_map(|part| part.rows.take()).collect();
             let manager = self.spill_manager.get_or_insert_with(|| {
                 let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
-                let runtime = rutile_expr::operator::task_context(&self.eval.memory).runtime_env();
+                let runtime = rutile_operators::adapter::task_context(&self.eval.memory).runtime_env();
                 SpillManager::new(runtime, metrics, Arc::clone(&self.input_schema))
             });
             let file = manager.spill_record_batch_and_finish(&rows, "rows of a window");
@@ -269,7 +270,7 @@ impl WindowState {
                 take(result, &indices(), None)?
             });
         }
-        filter::batch(&self.schema.arrow(), columns, count).map(Some)
+        array::from_arrays(&self.schema.arrow(), columns, count).map(Some)
     }
 }
 

@@ -12,22 +12,22 @@ use arrow::compute::{concat_batches, filter_record_batch};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
-use rutile_expr::array::{ColumnBuilder, DatumReader};
+use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
-use rutile_expr::operator::{BATCH_BYTES_MAX, string_bytes};
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, OnBadValue, registry};
+use rutile_planner::plan::physical::PhysicalRecursion;
+use rutile_planner::plan::schema::OutputColumn;
+use rutile_planner::plan::{PhysicalPlan, SchemaRef};
+use rutile_types::array::{ColumnBuilder, DatumReader};
+use rutile_types::batch_size::{BATCH_BYTES_MAX, string_bytes};
+use rutile_types::field_type::Family;
+use rutile_types::{Datum, FieldType, array};
 
 use crate::context::RowBuffer;
 use crate::operator;
 use crate::operator::row_set::RowSet;
-use crate::operator::{ExecContext, RowStream, filter, limit};
-use rutile_error::{Error, Result};
-use rutile_planner::plan::physical::PhysicalRecursion;
-use rutile_planner::plan::schema::OutputColumn;
-use rutile_planner::plan::{PhysicalPlan, SchemaRef};
+use crate::operator::{ExecContext, RowStream, limit};
 
 /// Number of small batches above which they are compacted, once all steps have processed them. Many
 /// recursions produce one row per iteration.
@@ -141,7 +141,7 @@ impl RecursionRows {
         let columns = self.schema.columns.iter().enumerate().map(|(position, column)| {
             convert(batch.column(position), &plan.schema.columns[position].ty, column, &self.eval)
         });
-        filter::batch(&self.schema.arrow(), columns.collect::<Result<_>>()?, batch.num_rows())
+        array::from_arrays(&self.schema.arrow(), columns.collect::<Result<_>>()?, batch.num_rows())
     }
 
     /// Moves the first `count` recent batches to the processed ones. They are merged into one if they are small.

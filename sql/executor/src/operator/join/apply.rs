@@ -6,17 +6,17 @@ use arrow::array::new_null_array;
 use arrow::compute::concat_batches;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::array::{ColumnBuilder, datum_at};
-use rutile_expr::operator::{BATCH_BYTES_MAX, BATCH_ROWS_MAX, string_bytes};
-use rutile_expr::types::Datum;
+use rutile_error::Result;
+use rutile_planner::plan::physical::{PhysicalApply, PhysicalPlan};
+use rutile_planner::plan::{ApplyKind, SchemaRef};
+use rutile_types::array::{ColumnBuilder, datum_at};
+use rutile_types::batch_size::{BATCH_BYTES_MAX, BATCH_ROWS_MAX, string_bytes};
+use rutile_types::{Datum, array};
 
 use crate::operator;
 use crate::operator::explain::OriginalNodes;
 use crate::operator::subquery::ResultCache;
 use crate::operator::{ExecContext, RowStream, filter, row_wise};
-use rutile_error::Result;
-use rutile_planner::plan::physical::{PhysicalApply, PhysicalPlan};
-use rutile_planner::plan::{ApplyKind, SchemaRef};
 
 /// Maximum number of outer rows whose inner rows are buffered at a time.
 const OUTER_ROWS_MAX: usize = 64;
@@ -75,7 +75,7 @@ pub(crate) fn open(apply: &PhysicalApply, schema: &SchemaRef, ctx: &ExecContext)
             }
             let mut columns = batch.columns().to_vec();
             columns.push(values.finish());
-            filter::batch(&schema.arrow(), columns, batch.num_rows())
+            array::from_arrays(&schema.arrow(), columns, batch.num_rows())
         }
     });
     Ok(rows.boxed())
@@ -143,7 +143,7 @@ impl LateralJoin {
                     continue;
                 }
                 let nulls = inner_schema.fields().iter().map(|field| new_null_array(field.data_type(), 1));
-                filter::batch(&inner_schema, nulls.collect(), 1)?
+                array::from_arrays(&inner_schema, nulls.collect(), 1)?
             };
             positions.resize(positions.len() + batch.num_rows(), position);
             bytes += string_bytes(batch.columns());

@@ -11,14 +11,15 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::operator::{may_buffer, row_bytes_max, working_bytes};
+use rutile_error::{Error, Result};
+use rutile_operators::memory_pool::{may_buffer, working_bytes};
+use rutile_types::batch_size::row_bytes_max;
 
 use super::matcher::{INDEX_BYTES_PER_ROW, Matcher};
 use crate::context::RowBuffer;
 use crate::operator::cooperative::with_yielding;
 use crate::operator::small_input::Buffered;
 use crate::operator::{ExecContext, RowStream};
-use rutile_error::{Error, Result};
 
 /// Upper bound on the size of a value, apart from the bytes of a string.
 const VALUE_BYTES_MAX: usize = 40;

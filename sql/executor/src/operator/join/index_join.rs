@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::array::datum_at;
-use rutile_expr::operator::{BATCH_BYTES_MAX, string_bytes};
-use rutile_expr::types::Datum;
+use rutile_error::{Error, Result};
 use rutile_expr::{Expr, registry};
+use rutile_planner::plan::logical::{JoinKind, LockWaitPolicy};
+use rutile_planner::plan::physical::{INDEX_JOIN_OUTER_ROWS_MAX, IndexJoin, PhysicalNode, PhysicalPlan};
+use rutile_planner::plan::range::RangeExpr;
+use rutile_schema::model::{HandleKind, IndexInfo};
+use rutile_types::Datum;
+use rutile_types::array::datum_at;
+use rutile_types::batch_size::{BATCH_BYTES_MAX, string_bytes};
 
 use super::matcher::{JoinSpec, Matcher};
 use crate::operator;
 use crate::operator::demand::{self, Demand};
 use crate::operator::explain::OriginalNodes;
 use crate::operator::{ExecContext, RowStream, limit, parallel};
-use rutile_error::{Error, Result};
-use rutile_planner::plan::logical::{JoinKind, LockWaitPolicy};
-use rutile_planner::plan::physical::{INDEX_JOIN_OUTER_ROWS_MAX, IndexJoin, PhysicalNode, PhysicalPlan};
-use rutile_planner::plan::range::RangeExpr;
-use rutile_schema::model::{HandleKind, IndexInfo};
 
 /// Number of outer rows in the first lookup batch, unless fewer rows are wanted.
 const FIRST_OUTER_ROWS: usize = 1024;

@@ -20,15 +20,16 @@ use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use rutile_base::Reservation;
-use rutile_expr::error::from_datafusion;
-use rutile_expr::expr::eval::bools_to_ints;
-use rutile_expr::operator::{row_bytes_max, rows_per_batch};
-use rutile_expr::{EvalContext, Expr};
-
-use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::Result;
+use rutile_expr::expr::eval::bools_to_ints;
+use rutile_expr::{EvalContext, Expr, batch};
+use rutile_operators::error::from_datafusion;
 use rutile_planner::plan::logical::JoinKind;
 use rutile_planner::plan::physical::PhysicalPlan;
+use rutile_types::array;
+use rutile_types::batch_size::{row_bytes_max, rows_per_batch};
+
+use crate::operator::{ExecContext, RowStream};
 
 /// Maximum number of rows in a table that is searched without hashing.
 const UNHASHED_ROWS_MAX: usize = 8;
@@ -246,7 +247,7 @@ pub(super) fn preserved_output(
 ) -> Result<RecordBatch> {
     if kind == JoinKind::Mark {
         let columns = rows.columns().iter().cloned().chain([bools_to_ints(&matched)]);
-        return filter::batch(schema, columns.collect(), matched.len());
+        return array::from_arrays(schema, columns.collect(), matched.len());
     }
     let selected = if kind == JoinKind::Semi { matched } else { not(&matched)? };
     let rows = filter_record_batch(rows, &selected)?;
@@ -256,7 +257,7 @@ pub(super) fn preserved_output(
     let start = if probes_with_left { 0 } else { columns.len() };
     let missing = fields.iter().skip(start).take(fields.len() - columns.len());
     columns.splice(start..start, missing.map(|field| new_null_array(field.data_type(), rows.num_rows())));
-    filter::batch(schema, columns, rows.num_rows())
+    array::from_arrays(schema, columns, rows.num_rows())
 }
 
 /// Returns the hash of each row's keys, or nothing if there is only one bucket.
@@ -436,8 +437,8 @@ impl Probe {
         };
         let mut columns = pair_filter.columns.iter().map(column).collect::<Result<Vec<_>, _>>()?;
         columns.push(Arc::new(UInt32Array::from_iter_values(0..pairs.len() as u32)));
-        let batch = filter::batch(&pair_filter.schema, columns, pairs.len())?;
-        let passed = filter::filter(batch, &pair_filter.predicates, &self.matcher.eval)?;
+        let batch = array::from_arrays(&pair_filter.schema, columns, pairs.len())?;
+        let passed = batch::filter(batch, &pair_filter.predicates, &self.matcher.eval)?;
         let numbers = passed.column(pair_filter.columns.len()).as_primitive::<UInt32Type>();
         Ok(numbers.values().iter().map(|number| pairs[*number as usize]).collect())
     }
@@ -454,6 +455,6 @@ impl Probe {
         let (mut columns, right) =
             if self.matcher.probes_with_left { (probe, other) } else { (other, probe) };
         columns.extend(right);
-        filter::batch(&self.matcher.schema, columns, count)
+        array::from_arrays(&self.matcher.schema, columns, count)
     }
 }

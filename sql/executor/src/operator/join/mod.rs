@@ -25,22 +25,25 @@ use datafusion_physical_plan::joins::{
     CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode, SortMergeJoinExec,
 };
 use futures::{StreamExt, TryStreamExt};
+use rutile_error::Result;
 use rutile_expr::Expr;
-use rutile_expr::error::from_datafusion;
-use rutile_expr::operator::{BATCH_ROWS_MAX, rows_per_batch, task_context_with_batches};
-use rutile_expr::physical::PhysicalExpression;
+use rutile_operators::adapter;
+use rutile_operators::adapter::task_context_with_batches;
+use rutile_operators::error::from_datafusion;
+use rutile_operators::physical::PhysicalExpression;
+use rutile_planner::context::FastPath;
+use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::logical::JoinKind;
+use rutile_planner::plan::physical::{HashJoin, LoopJoin, PhysicalPlan};
+use rutile_types::array;
+use rutile_types::batch_size::{BATCH_ROWS_MAX, rows_per_batch};
 
 use self::matcher::{JoinSpec, Matcher};
 use super::cooperative::with_yielding;
 use super::explain::OriginalNodes;
 use super::small_input::Buffered;
-use super::{ExecContext, RowStream, datafusion, filter, small_input};
+use super::{ExecContext, RowStream, small_input};
 use crate::operator;
-use rutile_error::Result;
-use rutile_planner::context::FastPath;
-use rutile_planner::plan::SchemaRef;
-use rutile_planner::plan::logical::JoinKind;
-use rutile_planner::plan::physical::{HashJoin, LoopJoin, PhysicalPlan};
 
 /// Number of rows that a nested loop join compares with the other side at a time.
 const LOOP_ROWS_MAX: usize = 64;
@@ -212,7 +215,7 @@ pub(crate) fn in_memory(
     schema: &SchemaRef,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
-    let build = datafusion::input(build, join.build_and_probe().0.schema.arrow());
+    let build = adapter::input(build, join.build_and_probe().0.schema.arrow());
     let operator = hash_operator(join, join.kind, (build, probe_input(join, probe)), None, ctx)?;
     output(Arc::new(operator), row_bytes, schema, ctx)
 }
@@ -246,8 +249,8 @@ fn hash_operator(
 fn probe_input(join: &HashJoin, rows: RowStream) -> Arc<dyn ExecutionPlan> {
     let schema = join.build_and_probe().1.schema.arrow();
     match join.kind {
-        JoinKind::Right => datafusion::input_in_order(rows, schema),
-        _ => datafusion::input(rows, schema),
+        JoinKind::Right => adapter::input_in_order(rows, schema),
+        _ => adapter::input(rows, schema),
     }
 }
 
@@ -262,8 +265,8 @@ fn keys(join: &HashJoin, ctx: &ExecContext) -> JoinOn {
 
 /// Merge-joins two inputs that are sorted by their keys.
 fn merge_join(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
-    let left = datafusion::input(operator::open(&join.left, ctx)?, join.left.schema.arrow());
-    let right = datafusion::input(operator::open(&join.right, ctx)?, join.right.schema.arrow());
+    let left = adapter::input(operator::open(&join.left, ctx)?, join.left.schema.arrow());
+    let right = adapter::input(operator::open(&join.right, ctx)?, join.right.schema.arrow());
     let residual = join_filter(&join.filter, &join.left, &join.right, ctx);
     let order = vec![SortOptions { descending: false, nulls_first: true }; join.on.len()];
     let kind = join_type(join.kind);
@@ -331,9 +334,9 @@ fn loop_join_in_memory(
         };
         return Ok(futures::stream::once(joined).try_flatten().boxed());
     };
-    let left = datafusion::input(left, join.left.schema.arrow());
+    let left = adapter::input(left, join.left.schema.arrow());
     let right = with_yielding(in_slices(right), ctx);
-    let right = datafusion::input(right, join.right.schema.arrow());
+    let right = adapter::input(right, join.right.schema.arrow());
     if join.kind == JoinKind::Inner && join.filter.is_empty() {
         return output(Arc::new(CrossJoinExec::new(left, right)), row_bytes, schema, ctx);
     }
@@ -368,7 +371,7 @@ fn output(
     ctx: &ExecContext,
 ) -> Result<RowStream> {
     let schema = schema.arrow();
-    let rows = datafusion::execute(operator, &task_for_rows(row_bytes, ctx))?;
+    let rows = adapter::execute(operator, &task_for_rows(row_bytes, ctx))?;
     let renamed = rows.map(move |batch| {
         let batch = batch?;
         let mut columns = batch.columns().to_vec();
@@ -378,7 +381,7 @@ fn output(
         {
             *last = rutile_expr::expr::eval::bools_to_ints(marks);
         }
-        filter::batch(&schema, columns, batch.num_rows())
+        array::from_arrays(&schema, columns, batch.num_rows())
     });
     Ok(renamed.boxed())
 }

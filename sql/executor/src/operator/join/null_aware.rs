@@ -10,14 +10,15 @@ use arrow::array::Array;
 use arrow::compute::{concat_batches, filter_record_batch, is_not_null};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
-
-use super::{in_memory, parallel, spill};
-use crate::operator::small_input::{self, Buffered};
-use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::Result;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::logical::JoinKind;
 use rutile_planner::plan::physical::HashJoin;
+use rutile_types::array;
+
+use super::{in_memory, parallel, spill};
+use crate::operator::small_input::{self, Buffered};
+use crate::operator::{ExecContext, RowStream};
 
 /// Joins the two sides. The left one is the build side.
 pub(super) fn run(
@@ -65,7 +66,7 @@ async fn as_anti_join(
         let output = schema.arrow();
         let rename = move |batch: Result<RecordBatch>| {
             let batch = batch?;
-            filter::batch(&output, batch.columns().to_vec(), batch.num_rows())
+            array::from_arrays(&output, batch.columns().to_vec(), batch.num_rows())
         };
         return Ok(left.map(rename).boxed());
     }

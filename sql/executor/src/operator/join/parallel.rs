@@ -17,18 +17,20 @@ use datafusion_physical_plan::joins::HashJoinExec;
 use futures::stream::Fuse;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use rutile_expr::error::from_datafusion;
-use rutile_expr::operator::BATCH_ROWS_MAX;
+use rutile_error::{Error, Result};
+use rutile_operators::adapter;
+use rutile_operators::error::from_datafusion;
+use rutile_planner::plan::SchemaRef;
+use rutile_planner::plan::logical::JoinKind;
+use rutile_planner::plan::physical::HashJoin;
+use rutile_types::array;
+use rutile_types::batch_size::BATCH_ROWS_MAX;
 
 use super::matcher::preserved_output;
 use super::{follows_probe, hash_operator, output, probe_input, task_for_rows};
 use crate::operator::cooperative::with_yielding;
 use crate::operator::parallel::{self, MORSEL_ROWS_MAX};
-use crate::operator::{ExecContext, RowStream, datafusion, filter};
-use rutile_error::{Error, Result};
-use rutile_planner::plan::SchemaRef;
-use rutile_planner::plan::logical::JoinKind;
-use rutile_planner::plan::physical::HashJoin;
+use crate::operator::{ExecContext, RowStream};
 
 /// Number of morsels after which the operator is replaced, and the hash table built again. The operator keeps a few
 /// kilobytes of metrics for each partition that it has run.
@@ -83,7 +85,7 @@ fn with_row_numbers(rows: &RecordBatch) -> Result<RecordBatch> {
     fields.push(Arc::new(Field::new("", DataType::UInt32, true)));
     let count = u32::try_from(rows.num_rows()).map_err(|_| Error::MemoryQuotaExceeded)?;
     columns.push(Arc::new(UInt32Array::from_iter_values(0..count)));
-    filter::batch(&Arc::new(Schema::new(fields)), columns, rows.num_rows())
+    array::from_arrays(&Arc::new(Schema::new(fields)), columns, rows.num_rows())
 }
 
 /// Cuts probe batches into slices that take a few milliseconds each. The operator cannot yield while it goes through pairs of
@@ -133,11 +135,11 @@ impl SharedJoin {
             _ => (JoinKind::Inner, Some(vec![self.build.num_columns() - 1])),
         };
         let build =
-            datafusion::input(futures::stream::iter([Ok(self.build.clone())]).boxed(), self.build.schema());
+            adapter::input(futures::stream::iter([Ok(self.build.clone())]).boxed(), self.build.schema());
         let probe = probe_input(&self.join, futures::stream::empty().boxed());
         let operator = Arc::new(hash_operator(&self.join, kind, (build, probe), projection, &self.ctx)?);
         let plan: Arc<dyn ExecutionPlan> = operator.clone();
-        let mut rows = datafusion::execute(plan, &self.ctx.task())?;
+        let mut rows = adapter::execute(plan, &self.ctx.task())?;
         while rows.try_next().await?.is_some() {}
         Ok(operator)
     }
@@ -165,7 +167,7 @@ impl SharedJoin {
             if self.matched.is_none() {
                 return output(partition, self.row_bytes, &self.schema, ctx);
             }
-            let pairs = datafusion::execute(partition, &task_for_rows(self.row_bytes, ctx))?;
+            let pairs = adapter::execute(partition, &task_for_rows(self.row_bytes, ctx))?;
             let shared = Arc::clone(&self);
             Ok(pairs.map(move |pairs| shared.mark(&pairs?)).boxed())
         })
@@ -185,7 +187,7 @@ impl SharedJoin {
             }
         }
         if outputs_pairs {
-            filter::batch(&self.schema.arrow(), columns, pairs.num_rows())
+            array::from_arrays(&self.schema.arrow(), columns, pairs.num_rows())
         } else {
             // An empty batch lets the job pass its yield point.
             Ok(RecordBatch::new_empty(self.schema.arrow()))

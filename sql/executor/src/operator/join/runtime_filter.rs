@@ -6,15 +6,15 @@ use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use rutile_base::Reservation;
+use rutile_error::Result;
 use rutile_expr::Expr;
 use rutile_expr::func::compare::runtime_filter::RuntimeFilterBuilder;
-use rutile_expr::types::Datum;
+use rutile_planner::context::FastPath;
+use rutile_planner::plan::physical::HashJoin;
+use rutile_types::Datum;
 
 use crate::operator;
 use crate::operator::{ExecContext, RowStream};
-use rutile_error::Result;
-use rutile_planner::context::FastPath;
-use rutile_planner::plan::physical::HashJoin;
 
 /// Maximum number of keys in a runtime filter. A larger set is costly to send with each request and not
 /// selective.

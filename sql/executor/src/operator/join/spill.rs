@@ -16,15 +16,15 @@ use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
 use datafusion_physical_plan::spill::SpillManager;
 use datafusion_physical_plan::spill::spill_pool::{self, SpillPoolSink};
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use rutile_expr::Expr;
-use rutile_expr::error::from_datafusion;
-use rutile_expr::operator::{may_buffer, row_bytes_max, string_bytes};
-
-use crate::operator::datafusion::BATCH_ROWS_MAX;
-use crate::operator::{ExecContext, RowStream, join};
 use rutile_error::Result;
+use rutile_expr::Expr;
+use rutile_operators::error::from_datafusion;
+use rutile_operators::memory_pool::may_buffer;
 use rutile_planner::plan::SchemaRef as PlanSchemaRef;
 use rutile_planner::plan::physical::HashJoin;
+use rutile_types::batch_size::{BATCH_ROWS_MAX, row_bytes_max, string_bytes};
+
+use crate::operator::{ExecContext, RowStream, join};
 
 /// The build side spills when it exceeds the remaining memory divided by this, which leaves room for its hash
 /// table.

@@ -6,18 +6,19 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::ReadView;
-
-use super::row_batch::BatchDecoder;
-use super::row_fetch::{RowFetch, RowSlot};
-use super::{io_counts, partitions, point_get};
-use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::Result;
+use rutile_expr::batch;
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::BatchPointGet;
 use rutile_schema::table::index::{handle_of_values, unique_key};
 use rutile_schema::table::index_kind::handle_of_entry;
 use rutile_schema::table::row::{row_key, table_of_key};
+
+use super::row_batch::BatchDecoder;
+use super::row_fetch::{RowFetch, RowSlot};
+use super::{io_counts, partitions, point_get};
+use crate::operator::{ExecContext, RowStream};
 
 pub(crate) fn open(get: &BatchPointGet, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let get = get.clone();
@@ -50,7 +51,7 @@ impl BatchPointGetState {
 
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         let Some(rows) = self.fetch.next(&self.view).await? else { return Ok(None) };
-        filter::filter(self.decoder.decode(&rows)?, &self.get.filter, &self.ctx.eval).map(Some)
+        batch::filter(self.decoder.decode(&rows)?, &self.get.filter, &self.ctx.eval).map(Some)
     }
 }
 

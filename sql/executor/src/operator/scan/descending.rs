@@ -11,12 +11,13 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::{CoprRequest, KvPair, ReadView, ScanOptions};
+use rutile_error::{Error, Result};
 use rutile_proto::key::KeyRange;
+use rutile_types::array;
 
 use super::gather;
 use crate::operator::small_input::{self, Buffered};
-use crate::operator::{ExecContext, RowStream, filter};
-use rutile_error::{Error, Result};
+use crate::operator::{ExecContext, RowStream};
 
 /// Expected number of keys in the first window, which is enough for the store to cache their columns.
 const FIRST_WINDOW_KEYS: u64 = 8192;
@@ -114,7 +115,7 @@ impl DescendingScan {
 fn reversed(batch: RecordBatch) -> Result<RecordBatch> {
     let indices = UInt32Array::from_iter_values((0..batch.num_rows() as u32).rev());
     let columns = batch.columns().iter().map(|column| take(column, &indices, None));
-    filter::batch(&batch.schema(), columns.collect::<Result<_, _>>()?, batch.num_rows())
+    array::from_arrays(&batch.schema(), columns.collect::<Result<_, _>>()?, batch.num_rows())
 }
 
 #[cfg(test)]

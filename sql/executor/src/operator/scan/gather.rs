@@ -8,23 +8,25 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
+use rutile_base::stage::IoTarget;
 use rutile_client::{CoprRequest, CoprStream, ReadView};
-use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanSpec};
-use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down, wire};
-use rutile_expr::{Expr, IoTarget, Warnings};
+use rutile_error::{Error, Result};
+use rutile_expr::{Expr, Warnings};
+use rutile_operators::store_plan::{StorePlan, StoreStep, can_push_down, wire};
+use rutile_planner::plan::logical::{BoundAggregateCall, LimitClause};
+use rutile_planner::plan::physical::{Gather, PhysicalNode, PhysicalPlan, TableAccess};
+use rutile_planner::plan::range::AccessConditions;
 use rutile_proto::copr;
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::HandleKind;
+use rutile_types::array;
+use rutile_types::scan::{PREFIX_LEN, ScanSpec};
 
 use super::row_batch::{entries_spec, rows_spec};
 use super::{io_counts, key_ranges, partitions, reader};
 use crate::operator;
 use crate::operator::explain::{CoprocessorStats, OriginalNodes};
-use crate::operator::{ExecContext, RowStream, aggregate, filter, limit};
-use rutile_error::{Error, Result};
-use rutile_planner::plan::logical::{BoundAggregateCall, LimitClause};
-use rutile_planner::plan::physical::{Gather, PhysicalNode, PhysicalPlan, TableAccess};
-use rutile_planner::plan::range::AccessConditions;
-use rutile_schema::model::HandleKind;
+use crate::operator::{ExecContext, RowStream, aggregate, limit};
 
 /// Number of rows in a region's first page if the query has a limit.
 const FIRST_PAGE_ROWS: u64 = 256;
@@ -382,7 +384,7 @@ impl GatherState {
         loop {
             if let Some(batch) = self.batches.pop_front() {
                 let columns = batch.columns().to_vec();
-                return filter::batch(&self.schema, columns, batch.num_rows()).map(Some);
+                return array::from_arrays(&self.schema, columns, batch.num_rows()).map(Some);
             }
             self.ctx.statement.check_cancelled()?;
             let page = self.responses.next_page().await?;

@@ -12,10 +12,19 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::ReadView;
-use rutile_expr::store_plan::{StorePlan, StoreStep};
-use rutile_expr::{Expr, index_key};
+use rutile_error::Result;
+use rutile_expr::{Expr, batch};
+use rutile_operators::store_plan::{StorePlan, StoreStep};
+use rutile_planner::context::FastPath;
+use rutile_planner::plan::AsOf;
+use rutile_planner::plan::physical::{IndexLookup, PhysicalPlan};
+use rutile_planner::plan::range::AccessConditions;
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{RowLookup, row_lookup};
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::index_kind::{handle_of_entry, spatial};
+use rutile_schema::table::row::{row_key, table_of_key};
+use rutile_types::index_key;
 
 use super::key_ranges::SpatialSearch;
 use super::paged_scan::PagedScan;
@@ -24,15 +33,7 @@ use super::row_batch::{BatchDecoder, FEW_ROWS, row_keys_spec};
 use super::row_fetch::{RowFetch, RowSlot};
 use super::{gather, key_ranges};
 use crate::key_set::KeySet;
-use crate::operator::{ExecContext, RowStream, filter, limit};
-use rutile_error::Result;
-use rutile_planner::context::FastPath;
-use rutile_planner::plan::AsOf;
-use rutile_planner::plan::physical::{IndexLookup, PhysicalPlan};
-use rutile_planner::plan::range::AccessConditions;
-use rutile_schema::model::{IndexInfo, TableInfo};
-use rutile_schema::table::index_kind::{handle_of_entry, spatial};
-use rutile_schema::table::row::{row_key, table_of_key};
+use crate::operator::{ExecContext, RowStream, limit};
 
 /// Number of row keys to collect before their rows are fetched.
 const FETCH_BATCH_KEYS_MIN: usize = 8192;
@@ -184,7 +185,7 @@ impl IndexLookupState {
                 }
             }
             let Some(rows) = self.fetch.next(&view).await? else { continue };
-            let batch = filter::filter(self.decoder.decode(&rows)?, &self.filter, &self.ctx.eval)?;
+            let batch = batch::filter(self.decoder.decode(&rows)?, &self.filter, &self.ctx.eval)?;
             if batch.num_rows() > self.remaining {
                 return Ok(Some(batch.slice(0, std::mem::take(&mut self.remaining))));
             }

@@ -1,12 +1,13 @@
 //! Attribution of reads to tables and indexes, for the `Handler_read_*` counters and the table I/O summaries.
 
-use rutile_expr::{EvalContext, IoTarget};
-
-use crate::writer::decode_index_id;
+use rutile_base::stage::IoTarget;
+use rutile_expr::EvalContext;
 use rutile_planner::plan::physical::PointKey;
 use rutile_planner::plan::range::AccessConditions;
 use rutile_schema::model::{IndexInfo, TableInfo};
 use rutile_schema::table::row::table_of_key;
+
+use crate::writer::decode_index_id;
 
 /// Returns the target for an index of a table or, if `index` is `None`, for its rows.
 pub(crate) fn target(table: &TableInfo, index: Option<&IndexInfo>) -> IoTarget {

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use futures::StreamExt;
-
-use crate::operator::{ExecContext, RowStream, filter};
-use crate::system_tables::SystemScan;
 use rutile_error::{Error, Result};
+use rutile_expr::batch;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::MemTable;
+
+use crate::operator::{ExecContext, RowStream};
+use crate::system_tables::SystemScan;
 
 pub(crate) fn open(table: &MemTable, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let scan = Box::new(SystemScan::new(table.clone(), Arc::clone(&ctx.statement), &ctx.eval)?);
@@ -47,5 +48,5 @@ fn select(
     let batch = RecordBatch::try_new_with_options(schema.arrow(), columns, &options).map_err(|error| {
         Error::internal(format!("system table does not match the plan's schema: {error}"))
     })?;
-    filter::filter(batch, &table.filter, &ctx.eval)
+    batch::filter(batch, &table.filter, &ctx.eval)
 }

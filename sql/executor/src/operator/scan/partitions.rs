@@ -7,17 +7,17 @@
 
 use std::collections::BTreeSet;
 
-use rutile_expr::index_key::{self, KeyPart};
-use rutile_expr::types::{Datum, FieldType, MysqlType};
-use rutile_expr::{EvalContext, Expr};
-use rutile_proto::key::KeyRange;
-
-use super::key_ranges;
 use rutile_error::{Error, Result};
+use rutile_expr::{EvalContext, Expr};
 use rutile_planner::plan::physical::{PartitionPruning, TableAccess};
 use rutile_planner::plan::range::{RangeExpr, RangeOp};
+use rutile_proto::key::KeyRange;
 use rutile_schema::model::partition::router::{PartitionKey, PartitionLevel, PartitionMapping};
 use rutile_schema::model::{TableId, TableInfo};
+use rutile_types::index_key::{self, KeyPart};
+use rutile_types::{Datum, FieldType, MysqlType};
+
+use super::key_ranges;
 
 /// Maximum number of value combinations on which the partitioning function is evaluated.
 const ENUMERATED_ROWS_MAX: usize = 1024;

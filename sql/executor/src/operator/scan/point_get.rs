@@ -9,15 +9,9 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
 use rutile_client::{AbsentKey, KeyLock, LockOptions, ReadView, Transaction};
-use rutile_expr::array::array_from_datums;
-use rutile_expr::convert::to_bool;
-use rutile_expr::row::RowView;
-use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr, ValueCharge, Volatility};
-
-use super::{io_counts, key_ranges, locking, partitions};
-use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::Result;
+use rutile_expr::convert::to_bool;
+use rutile_expr::{EvalContext, Expr, ValueCharge, Volatility};
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::logical::ROW_KEY_OFFSET;
 use rutile_planner::plan::physical::{PointGet, PointKey};
@@ -26,6 +20,12 @@ use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_schema::table::index::{handle_of_values, unique_key};
 use rutile_schema::table::index_kind::handle_of_entry;
 use rutile_schema::table::row::{Handle, Row, decode_column, row_key};
+use rutile_types::array::array_from_datums;
+use rutile_types::row::RowView;
+use rutile_types::{Datum, array};
+
+use super::{io_counts, key_ranges, locking, partitions};
+use crate::operator::{ExecContext, RowStream};
 
 /// Returns whether [`read`] can execute a point get. It keeps every lock that it takes, so a row that must be
 /// released if it fails the filter needs the locking reader.
@@ -61,7 +61,7 @@ pub async fn run(
     for (value, column) in row.into_iter().zip(&schema.columns) {
         arrays.push(array_from_datums(&column.ty, [&value])?);
     }
-    filter::batch(&schema.arrow(), arrays, 1).map(Some)
+    array::from_arrays(&schema.arrow(), arrays, 1).map(Some)
 }
 
 /// Returns the row, if it exists and passes the filter. If `is_whole_statement` is true, the get may read the

@@ -6,9 +6,9 @@
 use bytes::Bytes;
 use rutile_client::ReadView;
 use rutile_expr::Expr;
-use rutile_expr::row::{Cell, RowView};
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, FieldType, MysqlType};
+use rutile_types::field_type::Family;
+use rutile_types::row::{Cell, RowView};
+use rutile_types::{Datum, FieldType, MysqlType};
 
 use rutile_error::Result;
 use rutile_planner::plan::{PhysicalNode, Plan, PlanBody, SchemaRef};
@@ -130,8 +130,8 @@ impl PointRead {
                 Some(id) => match stored.cell(*id)? {
                     Cell::Missing | Cell::Null => PointCell::Null,
                     Cell::Value(bytes) => match ty.family() {
-                        Family::Int if ty.unsigned => PointCell::UInt(rutile_expr::row::decode_uint(bytes)?),
-                        Family::Int => PointCell::Int(rutile_expr::row::decode_int(bytes)?),
+                        Family::Int if ty.unsigned => PointCell::UInt(rutile_types::row::decode_uint(bytes)?),
+                        Family::Int => PointCell::Int(rutile_types::row::decode_int(bytes)?),
                         _ => PointCell::Bytes(bytes),
                     },
                 },

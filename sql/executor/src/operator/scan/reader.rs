@@ -10,9 +10,16 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::ReadView;
-use rutile_expr::store_plan::{StorePlan, StoreStep};
-use rutile_expr::{Expr, index_key};
+use rutile_error::Result;
+use rutile_expr::{Expr, batch};
+use rutile_operators::store_plan::{StorePlan, StoreStep};
+use rutile_planner::plan::AsOf;
+use rutile_planner::plan::physical::{IndexReader, PhysicalPlan, TableAccess, TableReader};
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::HandleKind;
+use rutile_schema::table::index::key_part;
+use rutile_schema::table::row::PREFIX_LEN;
+use rutile_types::index_key;
 
 use super::descending::{DescendingScan, Windows};
 use super::paged_scan::PagedScan;
@@ -20,13 +27,7 @@ use super::row_batch::{BatchDecoder, FEW_ROWS};
 use super::row_fetch::RowFetch;
 use super::{gather, key_ranges};
 use crate::operator::limit::Bounds;
-use crate::operator::{ExecContext, RowStream, filter, limit};
-use rutile_error::Result;
-use rutile_planner::plan::AsOf;
-use rutile_planner::plan::physical::{IndexReader, PhysicalPlan, TableAccess, TableReader};
-use rutile_schema::model::HandleKind;
-use rutile_schema::table::index::key_part;
-use rutile_schema::table::row::PREFIX_LEN;
+use crate::operator::{ExecContext, RowStream, limit};
 
 /// Number of rejected rows after which the coprocessor continues a scan.
 const REJECTED_ROWS_MAX: usize = 1024;
@@ -174,7 +175,7 @@ impl ReaderState {
             RowSource::Filtered(rows) => return rows.try_next().await,
         };
         let Some(pairs) = pairs else { return Ok(None) };
-        let batch = filter::filter(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval)?;
+        let batch = batch::filter(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval)?;
         self.rejected += pairs.len() - batch.num_rows();
         if self.rejected > REJECTED_DESCENDING_ROWS_MAX
             && matches!(&self.rows, RowSource::Ranges(pages) if pages.is_descending())

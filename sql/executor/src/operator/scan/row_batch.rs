@@ -5,19 +5,18 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use rutile_base::Reservation;
+use rutile_base::stage::{ExecutionStage, IoTarget};
 use rutile_client::KvPair;
-use rutile_expr::store_plan::scan::{
-    ScanColumn, ScanColumnSource, ScanDecoder, ScanIndexPart, ScanSource, ScanSpec,
-};
-use rutile_expr::{EvalContext, ExecutionStage, IoTarget};
-
-use super::io_counts;
-use crate::operator::filter;
 use rutile_error::Result;
+use rutile_expr::EvalContext;
 use rutile_planner::plan::logical::{ROW_KEY_OFFSET, row_key_type};
 use rutile_planner::plan::physical::TableAccess;
 use rutile_schema::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 use rutile_schema::table::constraint::origin_default;
+use rutile_types::array;
+use rutile_types::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanIndexPart, ScanSource, ScanSpec};
+
+use super::io_counts;
 
 /// Initial capacity of a decoder that does not know the size of its first page.
 pub(super) const FEW_ROWS: usize = 8;
@@ -177,6 +176,6 @@ impl BatchDecoder {
             }
         }
         let arrays = self.decoder.finish();
-        filter::batch(&self.schema, arrays, pairs.len())
+        array::from_arrays(&self.schema, arrays, pairs.len())
     }
 }

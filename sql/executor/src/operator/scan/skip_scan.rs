@@ -7,19 +7,20 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
 use rutile_client::{KvPair, ReadView, ScanOptions, TxnScanner};
-use rutile_expr::store_plan::scan::{INDEX_ID_LEN, PREFIX_LEN};
-use rutile_expr::{Expr, index_key};
-use rutile_proto::key::KeyRange;
-
-use super::key_ranges::{self, Suffixes};
-use super::row_batch::BatchDecoder;
-use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::{Error, Result};
+use rutile_expr::{Expr, batch};
 use rutile_planner::plan::AsOf;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::range::SkipRows;
+use rutile_proto::key::KeyRange;
 use rutile_schema::model::{IndexInfo, TableInfo};
 use rutile_schema::table::index::key_part;
+use rutile_types::index_key;
+use rutile_types::scan::{INDEX_ID_LEN, PREFIX_LEN};
+
+use super::key_ranges::{self, Suffixes};
+use super::row_batch::BatchDecoder;
+use crate::operator::{ExecContext, RowStream};
 
 /// Number of rows at which a batch is returned.
 const BATCH_ROWS_MIN: usize = 16;
@@ -134,7 +135,7 @@ impl SkipScanState {
         if pairs.is_empty() {
             return Ok(None);
         }
-        filter::filter(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval).map(Some)
+        batch::filter(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval).map(Some)
     }
 
     /// Starts the reads of the first prefix in `range`, and returns the rest of the range to the queue.

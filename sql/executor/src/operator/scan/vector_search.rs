@@ -16,7 +16,7 @@ use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
 use rutile_client::{KvPair, ReadView};
 use rutile_error::Result;
-use rutile_expr::Expr;
+use rutile_expr::{Expr, batch};
 use rutile_planner::plan::physical::{PhysicalPlan, VectorSearch};
 use rutile_schema::model::{IndexInfo, TableInfo};
 use rutile_schema::table::index_kind::vector::Point;
@@ -26,7 +26,7 @@ use rutile_vector::{Candidate, Search};
 use super::io_counts;
 use super::row_batch::{BatchDecoder, FEW_ROWS};
 use super::row_fetch::RowFetch;
-use crate::operator::{self, ExecContext, RowStream, filter, limit};
+use crate::operator::{self, ExecContext, RowStream, limit};
 
 /// Minimum number of entries read for each fetched row. The far end of a short list of candidates is incomplete.
 const ENTRIES_PER_ROW_MIN: usize = 32;
@@ -213,7 +213,7 @@ impl SearchState {
         fields.push(Arc::new(Field::new("upper_bound", DataType::Float32, false)));
         columns.push(Arc::new(Float32Array::from(upper_bounds)));
         let rows = RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)?;
-        let mut rows = filter::filter(rows, &self.filter, &self.ctx.eval)?;
+        let mut rows = batch::filter(rows, &self.filter, &self.ctx.eval)?;
         let passed = rows.remove_column(schema.fields().len());
         self.upper_bounds.extend(passed.as_primitive::<Float32Type>().values().iter());
         if rows.num_rows() > 0 {

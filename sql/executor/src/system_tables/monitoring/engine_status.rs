@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use rutile_base::clock;
-use rutile_expr::types::{FieldType, format};
+use rutile_types::{FieldType, format};
 
 use super::locks::{Snapshot, key_owner};
 use super::{age_ms, host_of};

@@ -1,10 +1,10 @@
 //! System tables for the current and recent statements and transactions of each connection, and its prepared statements.
 
 use rutile_error::Error;
-use rutile_expr::types::Datum;
 use rutile_monitor::activity::picos;
 use rutile_monitor::events::{PreparedUse, StatementEvent, TransactionEvent};
 use rutile_parser::{Digest, ParseOptions};
+use rutile_types::Datum;
 
 use super::NamedRow;
 use super::summaries::{EXECUTE_TIMERS, statement_columns};

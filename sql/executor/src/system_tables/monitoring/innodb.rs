@@ -2,16 +2,16 @@
 
 use rutile_catalog::estimate::Detail;
 use rutile_error::Result;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_parser::ast::ReferentialAction;
+use rutile_planner::context::VariableScope;
 use rutile_schema::model::{DatabaseInfo, ForeignKeyInfo, IndexInfo, IndexKind, TableInfo, TableKind};
+use rutile_types::field_type::Family;
+use rutile_types::{Datum, FieldType, MysqlType};
 
 use super::NamedRow;
 use crate::context::StatementContext;
 use crate::system_tables::request::TableRequest;
 use crate::system_tables::{next_auto_id, sizes, string, timestamp_from_micros, uint};
-use rutile_planner::context::VariableScope;
 
 /// InnoDB counts the columns `DB_ROW_ID`, `DB_TRX_ID` and `DB_ROLL_PTR` in `N_COLS`.
 const HIDDEN_COLUMNS: usize = 3;

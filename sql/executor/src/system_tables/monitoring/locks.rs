@@ -3,20 +3,20 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use ahash::{AHashMap, AHashSet};
-use rutile_expr::types::{Datum, Duration};
+use rutile_cluster::metadata_lock::ListedLock;
+use rutile_error::Result;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::WaitForEntry;
+use rutile_schema::model::lock::LockKey;
+use rutile_schema::model::{HandleKind, TableId, TableInfo};
+use rutile_schema::table::row::{PREFIX_LEN, handle_of_row_key, table_of_key};
+use rutile_types::{Datum, Duration};
 
 use super::{NamedRow, age_ms, now_ms};
 use crate::context::{RowLockInfo, SessionInfo, StatementContext, TransactionInfo};
 use crate::system_tables::cluster::{self, ListMetadataLocks, ListSessions};
 use crate::system_tables::{datetime_from_ms, opt_string, opt_uint, string, uint};
 use crate::writer::decode_index_id;
-use rutile_cluster::metadata_lock::ListedLock;
-use rutile_error::Result;
-use rutile_schema::model::lock::LockKey;
-use rutile_schema::model::{HandleKind, TableId, TableInfo};
-use rutile_schema::table::row::{PREFIX_LEN, handle_of_row_key, table_of_key};
 
 /// Maximum number of key bytes in `LOCK_DATA`.
 const LOCK_DATA_BYTES_MAX: usize = 256;

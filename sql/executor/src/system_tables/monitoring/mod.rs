@@ -15,7 +15,7 @@ mod table_io;
 
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_expr::fulltext::DEFAULT_STOPWORDS;
-use rutile_expr::types::Datum;
+use rutile_types::Datum;
 
 pub use self::engine_status::{deadlock_report, engine_status};
 pub(super) use self::innodb::INDEX_ID_BITS;

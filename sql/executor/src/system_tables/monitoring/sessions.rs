@@ -1,6 +1,6 @@
 //! System tables for connections, with their attributes and variables.
 
-use rutile_expr::types::Datum;
+use rutile_types::Datum;
 
 use super::{NamedRow, THREAD_INSTRUMENT, host_of};
 use crate::context::{ProcessInfo, StatementContext, ThreadInfo};

@@ -1,9 +1,9 @@
 //! System tables for the setup of the instrumentation, which cannot be changed, and of the server.
 
-use rutile_expr::types::Datum;
 use rutile_monitor::events::HISTORY_BYTES_MAX;
 use rutile_monitor::statements::SUMMARY_BYTES;
 use rutile_planner::context::VariableScope;
+use rutile_types::Datum;
 
 use super::{MEMORY_INSTRUMENT, NamedRow, THREAD_INSTRUMENT};
 use crate::context::StatementContext;

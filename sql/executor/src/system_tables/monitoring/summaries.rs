@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use rutile_error::Error;
-use rutile_expr::types::Datum;
 use rutile_monitor::activity::{Activity, Actor, StatementTotals, Timer};
+use rutile_types::Datum;
 
 use super::{MEMORY_INSTRUMENT, NamedRow, sessions};
 use crate::context::StatementContext;

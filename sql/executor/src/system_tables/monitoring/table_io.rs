@@ -1,14 +1,14 @@
 //! The table I/O summaries. They count operations, but do not time them.
 
 use ahash::AHashMap;
-use rutile_expr::TableIo;
+use rutile_base::stage::TableIo;
+use rutile_schema::model::{DatabaseInfo, TableInfo, TableKind};
 
 use super::NamedRow;
 use crate::context::StatementContext;
 use crate::system_tables::cluster::{self, IoCount, ListTableIo};
 use crate::system_tables::request::TableRequest;
 use crate::system_tables::{opt_string, string, uint};
-use rutile_schema::model::{DatabaseInfo, TableInfo, TableKind};
 
 /// The counts of a table's rows (`None`) and of each of its indexes.
 type IndexCounts = AHashMap<Option<i64>, TableIo>;

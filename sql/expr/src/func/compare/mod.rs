@@ -7,20 +7,21 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, ArrowPrimitiveType, AsArray, BinaryArray, BinaryBuilder, Decimal128Array, Float64Array,
-    Int64Array, PrimitiveArray, RecordBatch, StringArray, UInt64Array,
+    Array, ArrayRef, ArrowPrimitiveType, AsArray, BinaryBuilder, Decimal128Array, Float64Array, Int64Array,
+    PrimitiveArray, RecordBatch, StringArray, UInt64Array,
 };
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type, UInt64Type};
+use rutile_error::{Error, Result};
+use rutile_types::array::ByteArrayView;
+use rutile_types::{Collation, Datum};
 
 use self::types::{resolve_between, resolve_comparison, resolve_greatest_least, resolve_in};
 use super::arith::as_f64;
 use super::registry::{Arg, FunctionEntry, VARIADIC, ret};
-use crate::error::{Error, Result};
 use crate::expr::dictionary::retain;
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFn, ScalarFunction};
-use crate::types::{Collation, Datum};
 
 /// Computes the collation sort key of a string.
 pub static SORT_KEY: ScalarFunction =
@@ -417,35 +418,6 @@ fn compare_strings(
     }
 }
 
-/// Byte-level access to a `Utf8` or `Binary` array.
-pub(super) enum ByteArrayView<'a> {
-    String(&'a StringArray),
-    Binary(&'a BinaryArray),
-}
-
-impl<'a> ByteArrayView<'a> {
-    pub(super) fn new(array: &'a ArrayRef) -> Option<ByteArrayView<'a>> {
-        let any = array.as_any();
-        let string = any.downcast_ref::<StringArray>().map(ByteArrayView::String);
-        string.or_else(|| any.downcast_ref::<BinaryArray>().map(ByteArrayView::Binary))
-    }
-
-    /// Returns the offsets of the rows, and the bytes that they refer to.
-    pub(super) fn offsets_and_bytes(&self) -> (&'a [i32], &'a [u8]) {
-        match *self {
-            ByteArrayView::String(a) => (a.value_offsets(), a.value_data()),
-            ByteArrayView::Binary(a) => (a.value_offsets(), a.value_data()),
-        }
-    }
-
-    pub(super) fn get(&self, row: usize) -> &'a [u8] {
-        match self {
-            ByteArrayView::String(a) => a.value(row).as_bytes(),
-            ByteArrayView::Binary(a) => a.value(row),
-        }
-    }
-}
-
 /// Maximum number of distinct strings per batch whose IN result is cached.
 const CACHED_RESULTS_MAX: usize = 256;
 
@@ -501,7 +473,11 @@ fn in_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option
 fn row_key(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let mut key = Vec::new();
     for (index, value) in args.iter().enumerate() {
-        crate::index_key::encode(value, &crate::index_key::KeyPart::new(scope.arg_type(index)), &mut key)?;
+        rutile_types::index_key::encode(
+            value,
+            &rutile_types::index_key::KeyPart::new(scope.arg_type(index)),
+            &mut key,
+        )?;
     }
     Ok(Datum::Bytes(key))
 }

@@ -19,14 +19,13 @@ use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
 use rutile_base::hash::mix;
+use rutile_error::Result;
+use rutile_types::array::{ByteArrayView, repeat};
+use rutile_types::{Collation, Datum, FieldType};
 
-use super::ByteArrayView;
-use crate::array::repeat;
-use crate::error::Result;
 use crate::expr::dictionary::retain;
 use crate::expr::eval::{EvalInput, EvalValue};
 use crate::expr::{CallContext, Expr, ScalarFunction};
-use crate::types::{Collation, Datum, FieldType};
 
 const KEYS_PER_BLOCK: usize = 4;
 const BLOCK_BYTES: usize = size_of::<u64>();

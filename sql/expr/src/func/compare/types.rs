@@ -2,20 +2,22 @@
 //!
 //! See "Type Conversion in Expression Evaluation" in the MySQL manual.
 
+use rutile_error::{Error, Result};
+use rutile_types::decimal::DECIMAL_PRECISION_MAX;
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
+use rutile_types::format::to_text;
+use rutile_types::time::parse::{DateRules, parse_datetime, parse_duration};
+use rutile_types::{Collation, Datum, Decimal, FieldType, MysqlType, Time};
+
 use super::mirrored;
 use crate::context::EvalContext;
 use crate::convert;
 use crate::convert::assignment;
-use crate::error::{Error, Result};
 use crate::expr::Expr;
 use crate::func::registry::FunctionEntry;
 use crate::func::single_use::with_operands;
 use crate::func::time::timestamp;
 use crate::func::{coercion, registry};
-use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
-use crate::types::format::to_text;
-use crate::types::time::parse::{DateRules, parse_datetime, parse_duration};
-use crate::types::{Collation, Datum, Decimal, FieldType, MysqlType, Time};
 
 /// The type in which two values are compared.
 #[derive(Debug, Clone, PartialEq, Eq)]

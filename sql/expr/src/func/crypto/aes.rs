@@ -1,13 +1,14 @@
 //! AES_ENCRYPT and AES_DECRYPT: `(text, key [, iv [, kdf [, salt [, info or iterations]]]])`.
 
-use crate::error::{Error, Result};
+use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+use rutile_types::cipher::{self, BLOCK_BYTES, Chaining, CipherMode};
+use rutile_types::field_type::LENGTH_UNSPECIFIED;
+use rutile_types::{Collation, Datum, FieldType};
+
 use crate::expr::{CallContext, ScalarFunction, Volatility};
 use crate::func::registry::{Arg, FunctionEntry, TypeContext};
 use crate::func::string::{bytes, text};
-use crate::types::cipher::{self, BLOCK_BYTES, Chaining, CipherMode};
-use crate::types::field_type::LENGTH_UNSPECIFIED;
-use crate::types::{Collation, Datum, FieldType};
-use rutile_base::checkpoint::checkpoint;
 
 const ARGS: &[Arg] = &[Arg::Str];
 /// Maximum size of a key derivation function (KDF) option.

@@ -6,12 +6,12 @@ use std::io::{Read, Write};
 use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
+use rutile_error::{Error, Result};
+use rutile_types::Datum;
 
 use super::aes::encoded_arg;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFunction};
 use crate::func::registry::{Arg, FunctionEntry, ret};
-use crate::types::Datum;
 
 pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(ScalarFunction::strict("compress", compress), 1, 1, &[Arg::Str], ret::binary),

@@ -5,14 +5,14 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use md5::{Digest, Md5};
+use rutile_error::{Error, Result};
+use rutile_types::Datum;
 use sha1::Sha1;
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFunction, Volatility};
 use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::func::string::{bytes, int, text};
-use crate::types::Datum;
 
 pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(ScalarFunction::strict("md5", md5_hex), 1, 1, &[Arg::Str], ret::text),

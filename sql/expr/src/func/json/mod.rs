@@ -7,19 +7,19 @@ pub mod value;
 use std::borrow::Cow;
 
 use arrow::array::{Array, AsArray};
+use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+use rutile_types::array::ColumnBuilder;
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED};
+use rutile_types::json::{self, Json, JsonPath, JsonView, Leg, invalid_json_error};
+use rutile_types::{Collation, Datum, FieldType, MysqlType};
 
 use super::registry::{Arg, FunctionEntry, TypeContext, VARIADIC, ret};
 use super::string::like::Pattern;
 use super::string::text;
-use crate::array::ColumnBuilder;
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction};
-use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
-use crate::types::json::{Json, JsonPath, JsonView, Leg, invalid_json_error};
-use crate::types::{Collation, Datum, FieldType, MysqlType, json};
-use rutile_base::checkpoint::checkpoint;
 
 pub(super) fn ret_json(_: &TypeContext<'_>) -> FieldType {
     FieldType::new(MysqlType::Json)
@@ -284,7 +284,7 @@ pub fn member_name(value: &Datum, ty: &FieldType) -> Result<String> {
     } else if ty.is_binary_string() {
         Err(Error::BinaryJsonString)
     } else {
-        Ok(crate::types::format::to_text(value, ty))
+        Ok(rutile_types::format::to_text(value, ty))
     }
 }
 

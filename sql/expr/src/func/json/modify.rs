@@ -1,13 +1,14 @@
 //! JSON functions that modify documents. Paths are applied from left to right, each to the result of the
 //! previous one.
 
+use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+use rutile_types::Datum;
+use rutile_types::json::{Index, Json, Leg, name_order};
+
 use super::{arg_to_json, document_tree, ret_json, single_value_path, to_datum, validate_then_null};
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFn, ScalarFunction};
 use crate::func::registry::{Arg, FunctionEntry, VARIADIC};
-use crate::types::Datum;
-use crate::types::json::{Index, Json, Leg, name_order};
-use rutile_base::checkpoint::checkpoint;
 
 const fn modifier(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
     ScalarFunction::with_nulls(name, scalar)

@@ -3,14 +3,15 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use rutile_error::{Error, Result};
+use rutile_types::Datum;
+use rutile_types::json::schema::{JsonSchema, JsonSchemaError, SchemaViolation};
+use rutile_types::json::{Json, JsonView, invalid_json_error, parse_preserving_order};
+
 use super::{document, ret_json, to_datum};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::registry::{Arg, FunctionEntry, ret};
-use crate::types::Datum;
-use crate::types::json::schema::{JsonSchema, JsonSchemaError, SchemaViolation};
-use crate::types::json::{Json, JsonView, invalid_json_error, parse_preserving_order};
 
 pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(ScalarFunction::strict("json_schema_valid", valid), 2, 2, &[Arg::Any], ret::boolean),

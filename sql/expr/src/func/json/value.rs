@@ -1,19 +1,19 @@
 //! JSON_VALUE: extracts a scalar from a document and converts it to a SQL type.
 
+use rutile_error::{Error, Result};
+use rutile_types::field_type::Family;
+use rutile_types::format::to_text;
+use rutile_types::json::{Json, JsonView, scalar};
+use rutile_types::number::{Consumed, parse_decimal};
+use rutile_types::time::parse::{self, DateRules};
+use rutile_types::{Collation, Datum, FieldType, MysqlType};
+
 use crate::context::EvalContext;
 use crate::convert;
 use crate::convert::assignment::year_from_number;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::json;
 use crate::func::registry::FunctionEntry;
-use crate::types::field_type::Family;
-use crate::types::format::to_text;
-use crate::types::json::{Json, JsonView, scalar};
-use crate::types::number::{Consumed, parse_decimal};
-use crate::types::time::parse;
-use crate::types::time::parse::DateRules;
-use crate::types::{Collation, Datum, FieldType, MysqlType};
 
 /// The action of an ON EMPTY or ON ERROR clause.
 pub enum JsonValueFallback {

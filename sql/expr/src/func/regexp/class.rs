@@ -4,9 +4,10 @@
 //! PCRE2 has no nested sets or set operations, so they become alternations and lookaheads that each match one
 //! character.
 
-use super::syntax::{DEPTH_MAX, Translator, push_literal};
-use crate::error::{Error, Result};
 use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+
+use super::syntax::{DEPTH_MAX, Translator, push_literal};
 
 /// A union of set items: those that fit in one PCRE2 bracket expression, and those that need a separate
 /// alternative.

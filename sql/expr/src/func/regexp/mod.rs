@@ -9,15 +9,15 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use pcre2::bytes::{Regex, RegexBuilder};
+use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+use rutile_types::Datum;
 
 use self::search::{MATCH_STEPS, RegexMatch, is_match, matches, nth_match};
 use self::syntax::{RegexOptions, translate};
 use super::registry::{Arg, FunctionEntry, ret};
 use super::string::{int, text};
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFunction};
-use crate::types::Datum;
-use rutile_base::checkpoint::checkpoint;
 
 pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(ScalarFunction::strict("regexp", like), 2, 2, &[Arg::Str], ret::boolean),

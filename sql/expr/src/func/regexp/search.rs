@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use pcre2::bytes::Regex;
 
-use crate::error::{Error, Result};
 use rutile_base::background::lower_priority;
 use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
 
 /// The work that compiling a pattern or finding a match counts as. The actual work is unknown.
 pub(super) const MATCH_STEPS: usize = 1000;

@@ -3,8 +3,8 @@
 //! Constructs that differ are rewritten explicitly: line terminators, bracket expressions, escapes and
 //! free-spacing mode. Errors match ICU's.
 
-use crate::error::{Error, Result};
 use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
 
 /// Match options of a pattern.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]

@@ -1,13 +1,13 @@
 //! Functions that construct, cast and take apart geometries.
 
+use rutile_error::Error;
 use rutile_spatial::access::{self, Ordinate};
 use rutile_spatial::{Error as SpatialError, Geometry, GeometryType as Type, Srs, construct, srs};
+use rutile_types::Datum;
 
 use super::Param::{Bytes, Geometry as Checked, Int, LegacyGeometry as Legacy, Members, Real};
 use super::eval::{Args, Outcome, stored};
 use super::{Function, Returns, function};
-use crate::error::Error;
-use crate::types::Datum;
 
 const COORDINATE: Returns = Returns::Property(&Returns::Real);
 

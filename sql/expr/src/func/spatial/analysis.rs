@@ -1,13 +1,13 @@
 //! Spatial predicates, measures, overlays and the other functions that run a geometric algorithm.
 
+use rutile_error::Error;
 use rutile_spatial::GeometryType;
 use rutile_spatial::algorithm::{self, Operation, Predicate};
+use rutile_types::Datum;
 
 use super::Param::{Bytes, Geometry, LegacyGeometry as Legacy, Real, Text};
 use super::eval::{Args, Outcome};
 use super::{Function, Param, Returns, function};
-use crate::error::Error;
-use crate::types::Datum;
 
 const PAIR: &[Param] = &[Geometry, Geometry];
 const PAIR_AND_UNIT: &[Param] = &[Geometry, Geometry, Text];

@@ -3,15 +3,15 @@
 use std::cell::OnceCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use rutile_error::{Error, Result};
 use rutile_spatial::algorithm::Prepared;
 use rutile_spatial::{Error as SpatialError, Geometry, Shape, Srs, Stored};
+use rutile_types::Datum;
+use rutile_types::geometry::sql_error;
 
 use super::{Function, Param};
-use crate::error::{Error, Result};
 use crate::expr::CallContext;
 use crate::expr::eval::EvalValue;
-use crate::types::Datum;
-use crate::types::geometry::sql_error;
 
 /// The memory that decoding and processing a geometry takes, as a multiple of its size.
 const WORKING_MEMORY_FACTOR: usize = 16;

@@ -2,17 +2,17 @@
 
 use std::ops::RangeInclusive;
 
+use rutile_error::Error;
 use rutile_spatial::format::{self, AxisOrder, geohash, geojson};
 use rutile_spatial::{Coord, Error as SpatialError, Geometry, GeometryType as Type, Shape, Srs, srs};
+use rutile_types::field_type::LENGTH_UNSPECIFIED;
+use rutile_types::format::to_text;
+use rutile_types::{Datum, geometry};
 
 use super::Param::{Bytes, Int, Json, Real, Strict, Text};
 use super::eval::{Args, Failure, Outcome, decode_legacy, stored};
 use super::{Function, Param, Returns, function, incorrect_type};
-use crate::error::Error;
 use crate::func::json::document_tree;
-use crate::types::field_type::LENGTH_UNSPECIFIED;
-use crate::types::format::to_text;
-use crate::types::{Datum, geometry};
 
 /// The length in characters that MySQL reports for well-known text.
 const WKT_CHARS: u32 = 16_777_216;

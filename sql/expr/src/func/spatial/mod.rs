@@ -12,17 +12,17 @@ mod formats;
 use std::sync::LazyLock;
 
 use ahash::AHashMap;
+use rutile_base::checkpoint::{checkpoint, use_working_memory};
+use rutile_error::{Error, Result};
 use rutile_spatial::GeometryType;
 use rutile_spatial::algorithm::{self, Hooks};
+use rutile_types::field_type::Family;
+use rutile_types::{Collation, FieldType, MysqlType};
 
 use self::eval::{Args, Outcome};
 use super::registry::{self, FunctionEntry, VARIADIC};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::{Expr, ScalarFunction};
-use crate::types::field_type::Family;
-use crate::types::{Collation, FieldType, MysqlType};
-use rutile_base::checkpoint::{checkpoint, use_working_memory};
 
 /// A spatial function.
 struct Function {
@@ -215,7 +215,7 @@ const REFUSE_GEOMETRY: &str = "+ - * / % div neg < <= > >= between like & | ^ ~ 
 /// # Errors
 ///
 /// Returns `WrongArguments`, or error 3514 for a bitwise aggregate, if it does not.
-pub(super) fn check_args(function: &str, args: &[Expr]) -> Result<()> {
+pub fn check_args(function: &str, args: &[Expr]) -> Result<()> {
     if !args.iter().any(|arg| arg.field_type().is_geometry())
         || !REFUSE_GEOMETRY.split(' ').any(|name| name == function)
     {

@@ -2,15 +2,16 @@
 
 use std::borrow::Cow;
 
+use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
+use rutile_error::{Error, Result};
+use rutile_types::field_type::Family;
+use rutile_types::{Datum, FieldType, Locale};
+
 use super::{bytes, int, output, output_within_limit, text};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::registry;
 use crate::func::registry::{Arg, FunctionEntry, VARIADIC, ret};
-use crate::types::field_type::Family;
-use crate::types::{Datum, FieldType, Locale};
-use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
 
 pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::custom(ScalarFunction::strict("hex", hex), 1, 1, resolve_hex),
@@ -181,7 +182,7 @@ fn resolve_format(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Ex
     let args = [value, digits].into_iter().chain(locale).collect();
     Ok(entry.call(
         args,
-        FieldType::varchar(crate::types::field_type::LENGTH_UNSPECIFIED, collation),
+        FieldType::varchar(rutile_types::field_type::LENGTH_UNSPECIFIED, collation),
         collation,
     ))
 }
@@ -189,7 +190,7 @@ fn resolve_format(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Ex
 /// Formats a double with `digits` decimal places, padding with zeros beyond its shortest round-trip
 /// representation.
 fn shortest_fixed(value: f64, digits: u8) -> String {
-    let rounded = crate::types::number::format_fixed(value, digits);
+    let rounded = rutile_types::number::format_fixed(value, digits);
     match rounded.parse::<f64>() {
         Ok(parsed) if parsed == value => {
             let shortest = value.to_string();

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use arrow::array::{Array, Int64Array};
 use memchr::memmem::Finder;
+use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+use rutile_types::array::ByteArrayView;
+use rutile_types::{Collation, Datum};
 
-use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, ScalarFunction};
-use crate::func::compare::ByteArrayView;
 use crate::func::registry::{Arg, FunctionEntry, ret};
-use crate::types::{Collation, Datum};
-use rutile_base::checkpoint::checkpoint;
 
 /// Registry entries for LIKE.
 pub static ENTRIES: &[FunctionEntry] = &[FunctionEntry::fixed(

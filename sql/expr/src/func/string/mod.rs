@@ -5,13 +5,14 @@ pub mod encode;
 pub mod like;
 pub(crate) mod weight_string;
 
+use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
+use rutile_types::text::collation::LetterCase;
+use rutile_types::{Collation, Datum, FieldType};
+
 use super::registry::{Arg, FunctionEntry, VARIADIC, ret};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
-use crate::types::collation::LetterCase;
-use crate::types::{Collation, Datum, FieldType};
-use rutile_base::checkpoint::checkpoint;
 
 pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(ScalarFunction::strict("concat", concat), 1, VARIADIC, &[Arg::Str], ret::string),

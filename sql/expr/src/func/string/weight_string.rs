@@ -1,12 +1,13 @@
 //! WEIGHT_STRING().
 
+use rutile_error::Result;
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED};
+use rutile_types::{Collation, Datum, FieldType, MysqlType, Time};
+
 use crate::context::EvalContext;
-use crate::error::Result;
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::registry;
 use crate::func::registry::FunctionEntry;
-use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
-use crate::types::{Collation, Datum, FieldType, MysqlType, Time};
 
 pub(crate) const ENTRIES: &[FunctionEntry] =
     &[FunctionEntry::custom(ScalarFunction::strict("weight_string", weight_string), 1, 4, resolve)];

@@ -5,13 +5,14 @@
 
 use std::time::{Duration, Instant};
 
+use rutile_error::{Error, Result};
+use rutile_types::Datum;
+use rutile_types::gtid::{GtidSet, malformed};
+
 use super::info::interruptible_sleep;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFunction, SideEffect};
 use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::func::string::text;
-use crate::types::Datum;
-use crate::types::gtid::{GtidSet, malformed};
 
 const fn blocking(name: &'static str, scalar: crate::expr::ScalarFn) -> ScalarFunction {
     ScalarFunction::with_nulls(name, scalar).side_effect(SideEffect::Blocks)

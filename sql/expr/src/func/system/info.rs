@@ -4,14 +4,16 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use rutile_error::{Error, Result};
+use rutile_types::decimal::DECIMAL_PRECISION_MAX;
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED};
+use rutile_types::{Collation, Datum, FieldType, format};
+
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::eval::{EvalInput, EvalValue, infer_type};
 use crate::expr::{CallContext, Expr, ScalarFunction, SideEffect, Volatility};
 use crate::func::registry::{Arg, FunctionEntry, TypeContext, ret};
 use crate::func::string::{int, text};
-use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family, LENGTH_UNSPECIFIED};
-use crate::types::{Collation, Datum, FieldType, format};
 
 const fn stable(name: &'static str, scalar: crate::expr::ScalarFn) -> ScalarFunction {
     ScalarFunction::with_nulls(name, scalar).volatility(Volatility::Stable)

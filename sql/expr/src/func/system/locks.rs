@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
+use rutile_error::{Error, Result};
+use rutile_types::Datum;
+
 use crate::context::NamedLocks;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, ScalarFn, ScalarFunction, SideEffect};
 use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::func::string::{int, text};
-use crate::types::Datum;
 
 const NAME_CHARS_MAX: usize = 64;
 

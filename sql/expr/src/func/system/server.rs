@@ -1,12 +1,13 @@
 //! Functions that need server facilities (see `ServerContext`), and the names that MySQL reserves for its
 //! data dictionary views.
 
+use rutile_error::{Error, Result};
+use rutile_types::Datum;
+
 use crate::context::{EvalContext, ServerContext};
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFn, ScalarFunction, Volatility};
 use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::func::string::{int, text};
-use crate::types::Datum;
 
 const fn volatile(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
     ScalarFunction::strict(name, scalar).volatility(Volatility::Volatile)

@@ -1,9 +1,10 @@
 //! FORMAT_BYTES and FORMAT_PICO_TIME: human-readable sizes and durations.
 
-use crate::error::Result;
+use rutile_error::Result;
+use rutile_types::{Datum, FieldType};
+
 use crate::expr::{CallContext, ScalarFunction};
 use crate::func::registry::{Arg, FunctionEntry, TypeContext};
-use crate::types::{Datum, FieldType};
 
 pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(

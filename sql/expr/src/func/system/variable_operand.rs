@@ -4,12 +4,14 @@
 //! directly to the type that the operator computes in. After `SET @total = 0`, `@total := @total + price`
 //! therefore keeps its fraction. Here such a read is given the type of the other operands.
 
+use rutile_error::Result;
+use rutile_types::FieldType;
+use rutile_types::decimal::DECIMAL_PRECISION_MAX;
+use rutile_types::field_type::Family;
+
 use crate::context::EvalContext;
-use crate::error::Result;
 use crate::expr::Expr;
 use crate::func::registry;
-use crate::types::FieldType;
-use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family};
 
 /// Scale at which a DECIMAL variable is multiplied, since each product adds digits to it.
 const FACTOR_SCALE: u8 = 16;

@@ -1,21 +1,21 @@
 //! Date and time arithmetic, time zone conversion and Unix timestamps.
 
-use super::unit::{Interval, IntervalUnit};
 use super::{as_duration, as_time, unit_arg};
 use crate::context::EvalContext;
 use crate::convert;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
 use crate::func::registry;
 use crate::func::registry::{Arg, FunctionEntry, TypeContext, ret};
 use crate::func::string::int;
-use crate::sql_mode::SqlMode;
-use crate::types::field_type::Family;
-use crate::types::time::parse::{DateRules, datetime_from_number, parse_datetime, parse_duration};
-use crate::types::time::zone::UNIX_SECONDS_MAX;
-use crate::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};
 
 use Arg::{Int, Number, Str};
+use rutile_error::{Error, Result};
+use rutile_types::field_type::Family;
+use rutile_types::sql_mode::SqlMode;
+use rutile_types::time::interval::{Interval, IntervalUnit};
+use rutile_types::time::parse::{DateRules, datetime_from_number, parse_datetime, parse_duration};
+use rutile_types::time::zone::UNIX_SECONDS_MAX;
+use rutile_types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};
 
 /// Registry entries for the date and time arithmetic functions.
 pub static ENTRIES: &[FunctionEntry] = &[
@@ -369,8 +369,8 @@ fn makedate(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         70..=99 => year + 1900,
         other => other,
     };
-    let number = crate::types::time::day_number(year as u32, 1, 1) + day - 1;
-    let (y, m, d) = crate::types::time::date_from_day_number(number);
+    let number = rutile_types::time::day_number(year as u32, 1, 1) + day - 1;
+    let (y, m, d) = rutile_types::time::date_from_day_number(number);
     Ok(if m == 0 { Datum::Null } else { Time::date(y, m, d).into() })
 }
 

@@ -2,16 +2,17 @@
 
 use std::fmt::Write as _;
 
+use rutile_error::{Error, Result};
+use rutile_types::field_type::LENGTH_UNSPECIFIED;
+use rutile_types::time::parse::DateRules;
+use rutile_types::time::{Parts, date_from_day_number, day_number};
+use rutile_types::{Collation, Datum, Duration, FieldType, Locale, MysqlType, Time};
+
 use super::{WeekMode, as_duration, as_time, locale_arg, week_of, weekday_of, with_locale};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::registry;
 use crate::func::registry::{Arg, FunctionEntry, ret};
-use crate::types::field_type::LENGTH_UNSPECIFIED;
-use crate::types::time::parse::DateRules;
-use crate::types::time::{Parts, date_from_day_number, day_number};
-use crate::types::{Collation, Datum, Duration, FieldType, Locale, MysqlType, Time};
 
 /// Registry entries for the date formatting and parsing functions.
 pub static ENTRIES: &[FunctionEntry] = &[

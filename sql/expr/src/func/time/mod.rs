@@ -3,25 +3,24 @@
 pub mod arith;
 pub mod format;
 pub mod timestamp;
-pub mod unit;
 
 use std::sync::Arc;
 
 use arrow::array::{Array, Int64Array, UInt64Array};
 
-use self::unit::IntervalUnit;
 use super::registry::{self, Arg, FunctionEntry, TypeContext, ret};
 use super::string::int;
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction, Volatility};
-use crate::types::field_type::LENGTH_UNSPECIFIED;
-use crate::types::time::parse::{DateRules, parse_datetime, parse_duration};
-use crate::types::time::{Parts, day_number};
-use crate::types::{Collation, Datum, Duration, FieldType, Locale, Time, TimeZone};
 
 use Arg::{Date as Day, Int};
+use rutile_error::{Error, Result};
+use rutile_types::field_type::LENGTH_UNSPECIFIED;
+use rutile_types::time::interval::IntervalUnit;
+use rutile_types::time::parse::{DateRules, parse_datetime, parse_duration};
+use rutile_types::time::{Parts, day_number};
+use rutile_types::{Collation, Datum, Duration, FieldType, Locale, Time, TimeZone};
 
 const fn now_like(name: &'static str, scalar: crate::expr::ScalarFn, ret: registry::RetFn) -> FunctionEntry {
     FunctionEntry::fixed(
@@ -328,14 +327,14 @@ pub fn week_of(time: Time, mode: WeekMode) -> (u32, u32) {
         week_year = true;
         if not_in_first(weekday) {
             year = year.saturating_sub(1);
-            let days = if crate::types::time::is_leap(year) { 366 } else { 365 };
+            let days = if rutile_types::time::is_leap(year) { 366 } else { 365 };
             first -= days;
             weekday = (weekday + 53 * 7 - days).rem_euclid(7);
         }
     }
     let days = if not_in_first(weekday) { day - (first + 7 - weekday) } else { day - (first - weekday) };
     if week_year && days >= 52 * 7 {
-        let year_days = if crate::types::time::is_leap(year) { 366 } else { 365 };
+        let year_days = if rutile_types::time::is_leap(year) { 366 } else { 365 };
         let next = (weekday + year_days) % 7;
         if !not_in_first(next) {
             return (1, year + 1);
@@ -381,8 +380,8 @@ fn from_days(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return Ok(Datum::Null);
     }
     // Year 0 is treated as having 365 days.
-    let (year, month, day) = crate::types::time::date_from_day_number(number.max(366));
-    let early = (number < 366).then(|| crate::types::time::date_from_day_number(number + 365));
+    let (year, month, day) = rutile_types::time::date_from_day_number(number.max(366));
+    let early = (number < 366).then(|| rutile_types::time::date_from_day_number(number + 365));
     let (year, month, day) = early.map_or((year, month, day), |(_, month, day)| (0, month, day));
     Ok(Time::date(year, month, day).into())
 }
@@ -392,7 +391,7 @@ fn last_day(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     if time.month() == 0 {
         return Ok(Datum::Null);
     }
-    let day = crate::types::time::days_in_month(time.year(), time.month());
+    let day = rutile_types::time::days_in_month(time.year(), time.month());
     Ok(Time::date(time.year(), time.month(), day).into())
 }
 

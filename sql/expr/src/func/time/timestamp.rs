@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, UInt64Array};
 use arrow::datatypes::UInt64Type;
+use rutile_error::Result;
+use rutile_types::time::days_in_month;
+use rutile_types::{Collation, Datum, FieldType, Time, TimeZone};
 
 use super::as_time;
-use crate::error::Result;
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction};
-use crate::types::time::days_in_month;
-use crate::types::{Collation, Datum, FieldType, Time, TimeZone};
 
 /// Converts a TIMESTAMP to a DATETIME in the session time zone.
 pub static TO_LOCAL: ScalarFunction =

@@ -6,18 +6,18 @@
 use std::sync::Arc;
 
 use arrow::array::{AsArray, Float64Array};
+use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
+use rutile_error::{Error, Result};
+use rutile_types::field_type::LENGTH_UNSPECIFIED;
+use rutile_types::{Collation, Datum, FieldType, MysqlType};
 
 use super::kernel::{elements, sum_pairs};
 use super::{checked, invalid, parse};
 use crate::context::EvalContext;
-use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::registry::{self, FunctionEntry};
 use crate::func::string::{bytes, text};
-use crate::types::field_type::LENGTH_UNSPECIFIED;
-use crate::types::{Collation, Datum, FieldType, MysqlType};
-use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
 
 /// The name of the Euclidean distance function.
 pub const EUCLIDEAN: &str = "vec_distance_euclidean";

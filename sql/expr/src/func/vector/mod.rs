@@ -3,12 +3,13 @@
 pub mod distance;
 pub mod kernel;
 
+use rutile_error::{Error, Result};
+use rutile_types::field_type::VECTOR_DIMENSIONS_MAX;
+use rutile_types::{Datum, FieldType, MysqlType, format};
+
 use super::registry::{Arg, FunctionEntry, TypeContext, ret};
 use super::string::{bytes, text};
-use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
-use crate::types::field_type::VECTOR_DIMENSIONS_MAX;
-use crate::types::{Datum, FieldType, MysqlType, format};
 
 pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(

@@ -2,12 +2,13 @@
 
 use std::fmt::Write;
 
-use rutile_expr::types::geometry;
+use rutile_types::geometry;
+use rutile_types::time::interval::IntervalUnit;
 
 use super::{BinaryOp, Expr, NameStyle, Printer, quote_name, quoted};
 use crate::ast::{
-    DataType, Frame, FrameBound, FrameUnit, Function, IntervalUnit, JsonFallback, Literal, MatchMode,
-    OrderItem, Over, TrimSide, TypeName, Window,
+    DataType, Frame, FrameBound, FrameUnit, Function, JsonFallback, Literal, MatchMode, OrderItem, Over,
+    TrimSide, TypeName, Window,
 };
 
 /// Function synonyms and their canonical names.

@@ -9,7 +9,7 @@ mod query;
 
 use std::fmt::Write;
 
-use rutile_expr::types::Charset;
+use rutile_types::Charset;
 
 use super::{
     BinaryOp, ColumnName, Expr, Ident, Literal, Query, ResolvedColumn, ResolvedNames, TemporalKind, Truth,

@@ -1,7 +1,7 @@
 //! Parses CREATE and DROP SPATIAL REFERENCE SYSTEM.
 
 use rutile_error::{Error, Result};
-use rutile_expr::types::geometry::SrsDefinition;
+use rutile_types::geometry::SrsDefinition;
 
 use crate::ast::{SrsAction, SrsStatement, Statement};
 use crate::grammar::cursor::Parser;

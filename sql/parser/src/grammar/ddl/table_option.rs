@@ -1,8 +1,9 @@
 //! Table options of CREATE and ALTER TABLE.
 
 use rutile_error::Result;
+use rutile_types::time::interval::IntervalUnit;
 
-use crate::ast::{IntervalUnit, TableOption};
+use crate::ast::TableOption;
 use crate::extension::Extension;
 use crate::grammar::cursor::{Parser, Secret};
 use crate::lexer::Tok;

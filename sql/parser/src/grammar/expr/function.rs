@@ -1,7 +1,7 @@
 //! Parses function calls: ordinary, aggregate and window functions, and functions with special syntax.
 
 use rutile_error::{Error, Result};
-use rutile_expr::types::geometry::GeometryType;
+use rutile_spatial::GeometryType;
 
 use crate::ast::{
     DataType, Expr, Frame, FrameBound, FrameUnit, Function, Ident, Literal, MatchMode, OrderItem, Over,
@@ -341,7 +341,7 @@ impl Parser<'_> {
                 self.eat_kw("ALL");
             }
             call.args = self.expr_list()?;
-            if self.is_kw("AS") && !rutile_expr::agg::is_aggregate(&call.name) {
+            if self.is_kw("AS") && !rutile_types::function_names::is_aggregate(&call.name) {
                 return Err(match call.stored_name() {
                     Some(name) => Error::AliasInStoredCall { name },
                     None => Error::WrongParametersToNative { function: call.name },
@@ -364,7 +364,7 @@ impl Parser<'_> {
             return Err(self.error());
         }
         self.expect(Tok::RParen)?;
-        if self.is_kw("OVER") && rutile_expr::agg::is_aggregate(&call.name) {
+        if self.is_kw("OVER") && rutile_types::function_names::is_aggregate(&call.name) {
             self.bump();
             call.over = Some(self.over()?);
         }

@@ -2,9 +2,10 @@
 //! the INTERVAL function.
 
 use rutile_error::Result;
+use rutile_types::time::interval::IntervalUnit;
 
 use super::prec;
-use crate::ast::{BinaryOp, Expr, Function, IntervalUnit};
+use crate::ast::{BinaryOp, Expr, Function};
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 

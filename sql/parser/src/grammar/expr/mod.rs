@@ -9,7 +9,7 @@ pub(crate) mod interval;
 pub(crate) mod json;
 pub(crate) mod variable;
 
-use rutile_expr::types::time::parse::{DateRules, parse_datetime, parse_duration};
+use rutile_types::time::parse::{DateRules, parse_datetime, parse_duration};
 
 use rutile_error::Result;
 

@@ -3,16 +3,17 @@
 use std::collections::HashSet;
 use std::rc::Rc;
 
+use rutile_auth::Privileges;
+use rutile_error::{Error, Result};
+use rutile_parser::{NameCase, ast};
+use rutile_schema::model::{ColumnDefault, TableInfo, TableKind};
+
 use crate::binder::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal};
 use crate::binder::uses::ColumnRef;
 use crate::binder::{Binder, ExprScope};
 use crate::plan::dml::{Assignment, InsertPlan, InsertSource, InsertTarget, InsertValue, TargetColumn};
 use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::OutputColumn;
-use rutile_auth::Privileges;
-use rutile_error::{Error, Result};
-use rutile_parser::{NameCase, ast};
-use rutile_schema::model::{ColumnDefault, TableInfo, TableKind};
 
 /// Upper bound on the column ids of two rows (the existing row and the new row).
 const ROW_IDS_MAX: usize = 4096;
@@ -203,7 +204,7 @@ impl Binder<'_> {
     pub(crate) fn bind_value(
         &mut self,
         value: &ast::Expr,
-        column: &rutile_expr::FieldType,
+        column: &rutile_types::FieldType,
         names: &mut ExprScope<'_>,
     ) -> Result<InsertValue> {
         match value {

@@ -2,7 +2,10 @@
 
 use std::rc::Rc;
 
-use rutile_expr::types::{Charset, Collation, FieldType};
+use rutile_auth::Privileges;
+use rutile_error::{Error, Result};
+use rutile_parser::ast;
+use rutile_types::{Charset, Collation, FieldType};
 
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{Binder, ExprScope};
@@ -10,9 +13,6 @@ use crate::context::BindContext;
 use crate::plan::dml::{FieldTarget, InsertPlan, InsertSource, LoadSource};
 use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::OutputColumn;
-use rutile_auth::Privileges;
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
 
 impl Binder<'_> {
     pub(crate) fn bind_load(&mut self, load: &ast::LoadData) -> Result<InsertPlan<LogicalPlan>> {

@@ -5,20 +5,20 @@
 
 use std::sync::Arc;
 
+use rutile_error::{Error, Result};
 use rutile_expr::fulltext::SearchMode;
 use rutile_expr::func::fulltext;
-use rutile_expr::types::FieldType;
 use rutile_expr::{Call, Expr, Volatility, registry};
+use rutile_parser::ast;
+use rutile_schema::model::{IndexKind, TableInfo};
+use rutile_schema::table::index_kind::full_text::{find_index, searches_without_index};
+use rutile_types::FieldType;
 
 use crate::binder::{Binder, ExprScope};
 use crate::plan::exprs::{column_id, same_expr};
 use crate::plan::logical::{LogicalPlan, LogicalScan, LogicalSubquery};
 use crate::plan::schema::Schema;
 use crate::plan::{FullTextSearch, SubqueryKind, SubqueryTiming};
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
-use rutile_schema::model::{IndexKind, TableInfo};
-use rutile_schema::table::index_kind::full_text::{find_index, searches_without_index};
 
 /// The table column behind a column id, which views and derived tables preserve.
 #[derive(Clone)]

@@ -6,18 +6,19 @@ pub(super) mod search_key;
 pub(super) mod stored_function;
 mod vector;
 
+use rutile_error::{Error, Result};
 use rutile_expr::expr::resumable::is_conditional;
 use rutile_expr::func::single_use::with_operands;
 use rutile_expr::func::{control, spatial};
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, geometry};
-use rutile_expr::{Call, Expr, SqlMode, Volatility, registry};
+use rutile_expr::{Call, Expr, Volatility, registry};
+use rutile_parser::ast;
+use rutile_parser::ast::{BinaryOp, Truth, UnaryOp};
+use rutile_types::field_type::Family;
+use rutile_types::time::interval::IntervalUnit;
+use rutile_types::{Collation, Datum, FieldType, MysqlType, SqlMode, Time, geometry};
 
 use self::search_key::SearchRole;
 use super::{Binder, ExprScope, params};
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
-use rutile_parser::ast::{BinaryOp, Truth, UnaryOp};
 
 /// Maximum length of a row whose order comparison is expanded column by column.
 const ROW_CHAIN_MAX: usize = 16;
@@ -150,11 +151,11 @@ impl Binder<'_> {
                 }
                 let epoch = Expr::literal(Datum::Time(Time::date(1970, 1, 1)), FieldType::datetime(0));
                 let seconds = self.call("unix_timestamp", vec![value])?;
-                self.call("date_add", vec![epoch, seconds, unit_expr(ast::IntervalUnit::Second)])
+                self.call("date_add", vec![epoch, seconds, unit_expr(IntervalUnit::Second)])
             }
             E::ConvertUsing { expr, charset } => {
                 let value = self.bind_expr(expr, names)?;
-                Ok(convert_using(value, rutile_expr::types::Charset::from_name(charset)?))
+                Ok(convert_using(value, rutile_types::Charset::from_name(charset)?))
             }
             E::Collate { expr, collation } => {
                 let value = self.bind_expr(expr, names)?;
@@ -191,7 +192,7 @@ impl Binder<'_> {
                 match charset {
                     None => Ok(bytes),
                     Some(charset) => {
-                        let charset = rutile_expr::types::Charset::from_name(charset)?;
+                        let charset = rutile_types::Charset::from_name(charset)?;
                         Ok(convert_using(bytes, charset))
                     }
                 }
@@ -214,7 +215,7 @@ impl Binder<'_> {
             && field_type.not_null
             && matches!(field_type.tp, MysqlType::Date | MysqlType::DateTime)
         {
-            let zero = Expr::literal(Datum::Time(rutile_expr::Time(0)), field_type.clone());
+            let zero = Expr::literal(Datum::Time(rutile_types::Time(0)), field_type.clone());
             let is_zero = self.call("=", vec![column.clone(), zero])?;
             return self.call("or", vec![bound, is_zero]);
         }
@@ -504,7 +505,7 @@ impl Binder<'_> {
         if function.schema.is_some() || !ast::Function::is_native(&name) {
             return self.bind_stored_function(function, names);
         }
-        if rutile_expr::agg::is_aggregate(&name) {
+        if rutile_types::function_names::is_aggregate(&name) {
             return self.bind_aggregate(function, names);
         }
         if name == "grouping" {
@@ -563,7 +564,7 @@ impl Binder<'_> {
                 return Err(Error::WrongArguments { to: "ESCAPE".to_owned() });
             }
             "vec_distance" => name = self.indexed_distance(&args, names).map_or(name, str::to_owned),
-            "adddate" | "subdate" if args.len() == 2 => args.push(unit_expr(ast::IntervalUnit::Day)),
+            "adddate" | "subdate" if args.len() == 2 => args.push(unit_expr(IntervalUnit::Day)),
             _ => {}
         }
         self.properties.add(registry::side_effect(&name));
@@ -653,13 +654,12 @@ fn is_named_constant(value: &ast::Expr) -> bool {
 }
 
 /// `CONVERT(expr USING charset)`
-fn convert_using(value: Expr, charset: rutile_expr::types::Charset) -> Expr {
-    let ty =
-        FieldType::varchar(rutile_expr::types::field_type::LENGTH_UNSPECIFIED, charset.default_collation());
+fn convert_using(value: Expr, charset: rutile_types::Charset) -> Expr {
+    let ty = FieldType::varchar(rutile_types::field_type::LENGTH_UNSPECIFIED, charset.default_collation());
     registry::explicit_cast(value, ty)
 }
 
-pub(super) fn unit_expr(unit: ast::IntervalUnit) -> Expr {
+pub(super) fn unit_expr(unit: IntervalUnit) -> Expr {
     Expr::string(unit.name(), Collation::Utf8mb4Bin)
 }
 

@@ -1,9 +1,10 @@
 //! Binding of expression leaves: literals, parameters, variables and columns.
 
-use rutile_expr::types::decimal::DecimalLiteral;
-use rutile_expr::types::field_type::DECIMAL_PRECISION_MAX;
-use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType};
+use rutile_error::{Error, Result};
 use rutile_expr::{Expr, convert};
+use rutile_parser::{NameCase, ast};
+use rutile_types::decimal::{DECIMAL_PRECISION_MAX, DecimalLiteral};
+use rutile_types::{Charset, Collation, Datum, Decimal, FieldType};
 
 use super::hex_prefix;
 use crate::binder::query::select::BoundItem;
@@ -12,8 +13,6 @@ use crate::binder::{Binder, ExprScope};
 use crate::context::VariableScope;
 use crate::plan::exprs::column_expr;
 use crate::plan::schema::ColumnId;
-use rutile_error::{Error, Result};
-use rutile_parser::{NameCase, ast};
 
 impl Binder<'_> {
     pub(in crate::binder) fn bind_literal(&self, literal: &ast::Literal) -> Result<Expr> {

@@ -33,10 +33,10 @@ use std::sync::Arc;
 use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
 use rutile_expr::Volatility;
-use rutile_expr::types::Datum;
 use rutile_parser::ast;
 use rutile_parser::text::shape::ArgumentKind;
 use rutile_schema::model::TableInfo;
+use rutile_types::Datum;
 
 pub(super) use self::recorder::Recorder;
 pub use self::substitution::Substitution;

@@ -4,13 +4,13 @@
 //! An integer or an ASCII string needs no conversion if it is assigned, or compared with a column of its own kind.
 
 use rutile_base::checkpoint::checkpoint;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Collation, Datum, MysqlType};
 use rutile_expr::{EvalContext, Expr};
-
-use super::ShapedText;
 use rutile_parser::ast;
 use rutile_parser::text::shape::{Shape, list_capacity};
+use rutile_types::field_type::Family;
+use rutile_types::{Collation, Datum, MysqlType};
+
+use super::ShapedText;
 
 /// The arguments that fill the slots of a site, in the order of the slots.
 pub(super) struct PlainLiterals {

@@ -5,12 +5,13 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use rutile_error::Result;
-use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::vector::distance::is_distance;
 use rutile_expr::{Expr, Volatility};
 use rutile_parser::ast;
 use rutile_parser::ast::LiteralPosition;
 use rutile_parser::text::shape::ArgumentKind;
+use rutile_types::function_names::is_aggregate;
+use rutile_types::{Datum, FieldType};
 
 use super::TableLookup;
 use super::plain_literals::PlainLiterals;
@@ -19,7 +20,7 @@ use super::substitution::{LimitNumber, Step, are_equal, limit_value};
 use super::text::{ShapedText, has_input, is_standalone, position, positions};
 use super::titles::{self, Title};
 use crate::binder::scope::{Clause, ScopeChain};
-use crate::binder::{Binder, ExprScope, is_aggregate};
+use crate::binder::{Binder, ExprScope};
 use crate::context::FastPath;
 use crate::plan::exprs::same_expr;
 

@@ -4,12 +4,12 @@ use std::rc::Rc;
 
 use rutile_expr::func::coercion::derivation;
 use rutile_expr::result_metadata::{Metadata, MetadataScope};
-use rutile_expr::types::field_type::{Family, LENGTH_UNSPECIFIED};
-use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::vector::distance::is_distance;
 use rutile_expr::{EvalContext, Expr, Volatility};
 use rutile_parser::ast;
 use rutile_parser::text::shape::{ArgumentKind, list_capacity};
+use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED};
+use rutile_types::{Datum, FieldType, MysqlType};
 
 use super::plain_literals::PlainLiterals;
 use super::text::{ShapedText, is_standalone, positions};

@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rutile_error::Error;
-use rutile_expr::types::Datum;
 use rutile_parser::ast;
 use rutile_parser::ast::LiteralPosition;
 use rutile_parser::text::shape::ArgumentKind;
+use rutile_types::Datum;
 
 use super::plain_literals::{self};
 use super::site::Site;

@@ -6,8 +6,7 @@ use rutile_expr::{Volatility, registry};
 use rutile_parser::ast;
 use rutile_parser::ast::LiteralPosition;
 use rutile_parser::text::shape::{ArgumentKind, Shape};
-
-use crate::binder::is_aggregate;
+use rutile_types::function_names::is_aggregate;
 
 /// The text of one execution.
 #[derive(Clone, Copy)]

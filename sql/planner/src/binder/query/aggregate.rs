@@ -4,7 +4,9 @@ use std::collections::HashSet;
 use std::rc::Rc;
 
 use rutile_base::checkpoint::checkpoint;
+use rutile_error::{Error, Result};
 use rutile_expr::Expr;
+use rutile_parser::ast;
 
 use super::rollup::GroupingCall;
 use super::window::Windows;
@@ -13,8 +15,6 @@ use crate::binder::{Binder, ExprScope};
 use crate::plan::exprs::{column_expr, same_expr, varies_by_itself};
 use crate::plan::logical::{BoundAggregateCall, CteRows, JoinKind, LogicalPlan, SortKey};
 use crate::plan::schema::ColumnId;
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
 
 /// Aggregate and window calls collected while binding the clauses of a query block.
 #[derive(Debug, Default)]
@@ -101,7 +101,7 @@ impl Binder<'_> {
         let separator = function.separator.as_ref().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
         // DISTINCT does not affect the result of MIN, MAX, BIT_AND and BIT_OR.
         let distinct = function.distinct && !matches!(name.as_str(), "min" | "max" | "bit_and" | "bit_or");
-        let ty = self.aggregate_type(rutile_expr::agg::AggregateCall {
+        let ty = self.aggregate_type(rutile_operators::agg::AggregateCall {
             name: name.clone(),
             args: args.clone(),
             distinct,

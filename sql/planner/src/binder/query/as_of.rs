@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
-use rutile_expr::types::Datum;
 use rutile_parser::ast;
 use rutile_schema::model::{TableInfo, TableKind};
+use rutile_types::Datum;
 
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{BindContext, Binder, ExprScope};

@@ -16,9 +16,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 
+use rutile_error::{Error, Result};
 use rutile_expr::Expr;
 use rutile_expr::result_metadata::Metadata;
-use rutile_expr::types::FieldType;
+use rutile_parser::ast;
+use rutile_types::FieldType;
 
 use self::aggregate::TableKeys;
 use self::recursion::RecursionState;
@@ -29,8 +31,6 @@ use crate::plan::logical::{
     CteRows, JoinKind, LimitClause, LogicalCte, LogicalCteRead, LogicalJoin, LogicalPlan, SortKey,
 };
 use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
 
 /// A common table expression in scope.
 pub(super) struct CteScope {

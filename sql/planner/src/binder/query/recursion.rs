@@ -8,7 +8,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use rutile_error::{Error, Result};
 use rutile_expr::result_metadata::Metadata;
+use rutile_parser::ast;
 
 use super::{CteScope, with_limit};
 use crate::binder::Binder;
@@ -16,8 +18,6 @@ use crate::binder::scope::ScopeChain;
 use crate::plan::exprs::{children, column_expr};
 use crate::plan::logical::{CteRows, JoinKind, LogicalCteRead, LogicalPlan, LogicalRecursion};
 use crate::plan::schema::{Schema, SchemaRef};
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
 
 /// Estimated number of new rows per iteration.
 const NEW_ROWS_ESTIMATE: f64 = 10.0;
@@ -137,8 +137,8 @@ impl Binder<'_> {
         let columns = seed.columns.iter().enumerate().map(|(position, column)| {
             let name = cte.columns.get(position).unwrap_or(&column.name);
             let mut ty = column.ty.clone().with_not_null(false);
-            if ty.family() == rutile_expr::types::field_type::Family::Null {
-                ty = rutile_expr::types::FieldType::varchar(0, rutile_expr::Collation::Binary);
+            if ty.family() == rutile_types::field_type::Family::Null {
+                ty = rutile_types::FieldType::varchar(0, rutile_types::Collation::Binary);
             }
             let metadata = Metadata::set_operation([self.metadata.describe(&column_expr(column))], &ty);
             // The seed limits the length of the strings that the recursive blocks may produce.

@@ -4,14 +4,14 @@
 //! Each row has one flag per grouping column, which is 1 if the row is a super-aggregate over that column.
 //! GROUPING() is computed from these flags.
 
+use rutile_error::{Error, Result};
 use rutile_expr::Expr;
+use rutile_parser::ast;
 
 use crate::binder::{Binder, ExprScope};
 use crate::plan::exprs::{column_expr, same_expr};
 use crate::plan::logical::{LogicalAggregate, LogicalPlan, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
 
 /// A call of GROUPING().
 #[derive(Debug, Clone)]
@@ -108,7 +108,7 @@ impl Binder<'_> {
         for (position, column) in columns.iter().enumerate() {
             exprs.push(match position {
                 rolled if rolled >= prefix_len && rolled < levels => {
-                    Expr::literal(rutile_expr::types::Datum::Null, column.ty.clone())
+                    Expr::literal(rutile_types::Datum::Null, column.ty.clone())
                 }
                 _ => column_expr(column),
             });

@@ -6,7 +6,10 @@
 //! `IN` is rewritten to EXISTS. Where NULL must be distinguished from FALSE, `x op ANY (…)` is evaluated with
 //! MIN and MAX or by counting comparison results, which preserves three-valued logic.
 
+use rutile_error::{Error, Result};
 use rutile_expr::Expr;
+use rutile_parser::ast;
+use rutile_parser::ast::BinaryOp;
 
 use super::from::has_no_table;
 use crate::binder::{Binder, ExprScope, ScanPurpose};
@@ -17,9 +20,6 @@ use crate::plan::exprs::{
 use crate::plan::logical::{LogicalAggregate, LogicalApply, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
-use rutile_parser::ast::BinaryOp;
 
 /// Maximum number of plan nodes in a subquery that may be duplicated by a rewrite. A larger subquery is
 /// evaluated in a single pass.
@@ -454,7 +454,7 @@ pub(super) fn is_single_row(plan: &LogicalPlan) -> bool {
 /// Returns whether both types sort in the same order, so that comparing with MIN or MAX is equivalent to
 /// comparing with all values.
 fn have_same_ordering(left: &Expr, right: &Expr) -> bool {
-    use rutile_expr::types::field_type::Family;
+    use rutile_types::field_type::Family;
     let l = left.field_type();
     let r = right.field_type();
     match (l.family(), r.family()) {

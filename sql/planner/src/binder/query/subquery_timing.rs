@@ -11,11 +11,14 @@
 //!
 //! As in MySQL, stored functions do not make an uncorrelated subquery volatile. It is a call whose result is kept.
 
+use rutile_error::Result;
 use rutile_expr::func::coercion::derivation;
 use rutile_expr::func::subquery;
-use rutile_expr::types::FieldType;
-use rutile_expr::types::field_type::Family;
 use rutile_expr::{Coercibility, Expr};
+use rutile_parser::ast;
+use rutile_schema::statistics::model::PSEUDO_ROWS;
+use rutile_types::FieldType;
+use rutile_types::field_type::Family;
 
 use super::from::has_no_table;
 use super::subquery::PendingApply;
@@ -29,9 +32,6 @@ use crate::plan::exprs::{
 };
 use crate::plan::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalSubquery};
 use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming};
-use rutile_error::Result;
-use rutile_parser::ast;
-use rutile_schema::statistics::model::PSEUDO_ROWS;
 
 /// Row count above which a table is too large to scan once per outer row.
 const RESCANNED_ROWS_MAX: f64 = 5_000.0;
@@ -198,7 +198,7 @@ impl Binder<'_> {
         let value = match (item.function_name(), item.args()) {
             // The item has been evaluated already, and its variable holds the result.
             (Some("setvar"), [name, _]) => {
-                let sample = Expr::literal(rutile_expr::Datum::Null, item.field_type().clone());
+                let sample = Expr::literal(rutile_types::Datum::Null, item.field_type().clone());
                 let mut read = self.call("getvar_now", vec![name.clone(), sample])?;
                 if let Expr::Call(call) = &mut read
                     && [&call.field_type, item.field_type()].iter().all(|ty| ty.family() == Family::Decimal)

@@ -6,9 +6,13 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::Datum;
-use rutile_expr::window::{Frame, WindowBound, WindowCall as FunctionCall};
-use rutile_expr::{Expr, window};
+use rutile_error::{Error, Result};
+use rutile_expr::Expr;
+use rutile_operators::window;
+use rutile_operators::window::{Frame, WindowBound, WindowCall as FunctionCall};
+use rutile_parser::ast;
+use rutile_parser::ast::{FrameBound, FrameUnit};
+use rutile_types::Datum;
 
 use super::ordinal;
 use crate::binder::scope::{Clause, ScopeChain, names_equal};
@@ -16,9 +20,6 @@ use crate::binder::{Binder, ExprScope};
 use crate::plan::exprs::{column_expr, same_expr};
 use crate::plan::logical::{BoundWindowCall, LogicalPlan, LogicalWindow, SortKey};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
-use rutile_error::{Error, Result};
-use rutile_parser::ast;
-use rutile_parser::ast::{FrameBound, FrameUnit};
 
 const UNNAMED: &str = "<unnamed window>";
 

@@ -8,9 +8,10 @@ pub mod full_text;
 mod multi_valued;
 pub mod vector;
 
-use rutile_expr::{Call, Expr, FieldType};
+use rutile_expr::{Call, Expr};
 use rutile_schema::model::{IndexColumnInfo, IndexInfo, IndexKind};
 use rutile_schema::table::index_kind::spatial::Proximity;
+use rutile_types::FieldType;
 
 use crate::plan::range::RangeExpr;
 

@@ -1,10 +1,10 @@
 //! Conditions that a multi-valued index serves: MEMBER OF, JSON_CONTAINS and JSON_OVERLAPS.
 
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::json::{self, Json};
-use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{Call, EvalContext, Expr};
 use rutile_schema::table::index_kind::multi_valued::lookup_values;
+use rutile_types::field_type::Family;
+use rutile_types::json::{self, Json};
+use rutile_types::{Datum, FieldType, MysqlType};
 
 use crate::plan::range::{RangeExpr, RangeOp};
 

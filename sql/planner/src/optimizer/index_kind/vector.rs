@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use rutile_expr::Expr;
-use rutile_expr::types::Datum;
 use rutile_expr::vector::distance::{COSINE, EUCLIDEAN};
 use rutile_schema::model::{IndexInfo, IndexKind, VectorMetric};
+use rutile_types::Datum;
 
 use crate::optimizer::access_path;
 use crate::plan::logical::{LogicalScan, SortKey};

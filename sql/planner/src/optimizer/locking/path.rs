@@ -5,15 +5,15 @@
 //! from the definitions of the columns.
 
 use rutile_expr::Expr;
-use rutile_expr::types::MysqlType;
-use rutile_expr::types::field_type::Family;
+use rutile_schema::model::{ColumnDefault, IndexInfo};
+use rutile_schema::statistics::model::{PSEUDO_ROWS, PSEUDO_ROWS_MIN};
+use rutile_types::MysqlType;
+use rutile_types::field_type::Family;
 
 use crate::optimizer::access_path::{AccessPath, ordering_columns};
 use crate::optimizer::ranges::KeyColumn;
 use crate::plan::logical::{LockWaitPolicy, LogicalScan, SortKey};
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
-use rutile_schema::model::{ColumnDefault, IndexInfo};
-use rutile_schema::statistics::model::{PSEUDO_ROWS, PSEUDO_ROWS_MIN};
 
 /// Size of the table that guessed selectivities refer to.
 const GUESSED_TABLE_ROWS: f64 = 100_000.0;

@@ -6,7 +6,10 @@ mod vector_search;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use rutile_error::{Error, Result};
 use rutile_expr::Expr;
+use rutile_operators::store_plan::aggregate::AggregatePhase;
+use rutile_schema::statistics::model::PSEUDO_ROWS;
 
 use self::join::join_node;
 use super::access_path::{self, AccessPath};
@@ -20,13 +23,11 @@ use crate::plan::logical::{
     LogicalPlan, LogicalRecursion, LogicalScan, LogicalWindow, SortKey,
 };
 use crate::plan::physical::{
-    AggregateNode, AggregatePhase, BatchPointGet, IndexLookup, IndexReader, MemTable, PartitionPruning,
-    PhysicalApply, PhysicalCteRead, PhysicalJsonTable, PhysicalNode, PhysicalPlan, PhysicalRecursion,
-    PhysicalWindow, PointGet, TableAccess, TableReader,
+    AggregateNode, BatchPointGet, IndexLookup, IndexReader, MemTable, PartitionPruning, PhysicalApply,
+    PhysicalCteRead, PhysicalJsonTable, PhysicalNode, PhysicalPlan, PhysicalRecursion, PhysicalWindow,
+    PointGet, TableAccess, TableReader,
 };
 use crate::plan::schema::{Schema, SchemaRef};
-use rutile_error::{Error, Result};
-use rutile_schema::statistics::model::PSEUDO_ROWS;
 
 /// Number of keys of a batch point get that cost as much as one key of a range scan.
 const RANGE_GETS: f64 = 4.0;

@@ -13,8 +13,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, registry};
+use rutile_types::{Datum, FieldType};
 
 use super::min_max::eliminate_min_max;
 use super::prune_columns::prune;

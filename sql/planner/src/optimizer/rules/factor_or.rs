@@ -10,8 +10,8 @@
 
 use std::collections::HashSet;
 
-use rutile_expr::types::field_type::Family;
 use rutile_expr::{Call, EvalContext, Expr, Volatility, registry};
+use rutile_types::field_type::Family;
 
 use super::push_down::{constant_truth, split_and};
 use crate::plan::exprs::{children, children_mut, same_expr};

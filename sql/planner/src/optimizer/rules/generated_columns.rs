@@ -6,8 +6,8 @@
 //! visible. An expression that depends on the time zone is replaced only in conditions, because the column was
 //! computed in the time zone of the session that wrote the row.
 
-use rutile_expr::types::FieldType;
-use rutile_expr::{Call, Datum, Expr};
+use rutile_expr::{Call, Expr};
+use rutile_types::{Datum, FieldType};
 
 use crate::plan::exprs::{children_mut, for_each_expr_mut};
 use crate::plan::logical::{JoinKind, LogicalPlan};

@@ -4,8 +4,9 @@
 //! The aggregate remains, over the rows at those ends. They all pass the filters, so a row that is read for one
 //! call cannot change the result of another.
 
-use rutile_expr::types::field_type::Family;
 use rutile_expr::{EvalContext, Expr, registry};
+use rutile_schema::model::HandleKind;
+use rutile_types::field_type::Family;
 
 use crate::optimizer::access_path;
 use crate::optimizer::nested_loop::project;
@@ -14,7 +15,6 @@ use crate::plan::logical::{
     BoundAggregateCall, LimitClause, LogicalAggregate, LogicalPlan, LogicalScan, SortKey,
 };
 use crate::plan::schema::{ColumnId, Schema};
-use rutile_schema::model::HandleKind;
 
 /// Maximum number of calls that each read the table once.
 const CALLS_MAX: usize = 8;

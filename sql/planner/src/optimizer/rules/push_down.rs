@@ -7,8 +7,8 @@
 use std::collections::HashSet;
 
 use rutile_expr::func::fulltext;
-use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr, Volatility};
+use rutile_types::Datum;
 
 use crate::plan::ApplyKind;
 use crate::plan::exprs::with_filter;

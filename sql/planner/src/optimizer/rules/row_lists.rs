@@ -6,9 +6,9 @@
 //!
 //! A very long IN or NOT IN list of single values also becomes a join if a filter would search it linearly.
 
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Collation, FieldType};
 use rutile_expr::{EvalContext, Expr};
+use rutile_types::field_type::Family;
+use rutile_types::{Collation, FieldType};
 
 use super::factor_or::{in_list, same_comparison, split_or};
 use super::push_down::split_and;

@@ -1,9 +1,8 @@
 //! MySQL's row hash for PARTITION BY KEY. Each column is hashed in MySQL's storage format, so rows land in
 //! the same partitions as in MySQL.
 
-use rutile_expr::index_key;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Collation, Datum, Decimal, FieldType, MysqlType, Time};
+use rutile_types::field_type::Family;
+use rutile_types::{Collation, Datum, Decimal, FieldType, MysqlType, Time, index_key};
 
 const FNV_OFFSET: u64 = 14_695_981_039_346_656_037;
 const FNV_PRIME: u64 = 1_099_511_628_211;

@@ -6,16 +6,16 @@
 
 use std::collections::HashMap;
 
+use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment;
-use rutile_expr::index_key::{self, KeyPart};
-use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{EvalContext, Expr, OnBadValue, SqlMode};
+use rutile_expr::{EvalContext, Expr, OnBadValue};
+use rutile_parser::ast::PartitionMethod;
+use rutile_types::index_key::{self, KeyPart};
+use rutile_types::{Datum, FieldType, SqlMode};
 
 use super::key_hash::KeyHash;
 use crate::model::TableInfo;
 use crate::model::partition::{PartitionValue, PartitionValues};
-use rutile_error::{Error, Result};
-use rutile_parser::ast::PartitionMethod;
 
 /// A byte that sorts after every key with the same prefix.
 const MAX_VALUE_BYTE: u8 = 0xFF;
@@ -244,7 +244,7 @@ pub fn to_datum(value: &PartitionValue, ty: &FieldType, eval: &EvalContext) -> R
             return Ok(Some(Datum::Bytes(bytes)));
         }
     };
-    let from = FieldType::varchar(text.len() as u32, rutile_expr::Collation::DEFAULT);
+    let from = FieldType::varchar(text.len() as u32, rutile_types::Collation::DEFAULT);
     let target = assignment::AssignTarget { column: "", row: 1, field_type: ty };
     Ok(Some(assignment::assign(eval, Datum::String(text.clone()), &from, &target)?))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use rutile_expr::types::gtid::GtidSet;
+use rutile_types::gtid::GtidSet;
 use serde::{Deserialize, Serialize};
 
 /// A position after a set of transactions. GTIDs mean the same on all replicas of a source, and a file offset

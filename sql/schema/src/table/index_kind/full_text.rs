@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use rutile_error::Result;
 use rutile_expr::fulltext::{Analyzer, FullTextOptions, SearchSyntax, Term};
-use rutile_expr::index_key::{self, FLAG_VALUE};
-use rutile_expr::store_plan::scan::ScanIndexPart;
-use rutile_expr::types::{Collation, Datum, FieldType};
 use rutile_proto::codec;
 use rutile_proto::key::KeyRange;
+use rutile_types::index_key::{self, FLAG_VALUE};
+use rutile_types::scan::ScanIndexPart;
+use rutile_types::{Collation, Datum, FieldType};
 
 use super::EntrySink;
 use crate::model::{IndexInfo, IndexKind, TableInfo};

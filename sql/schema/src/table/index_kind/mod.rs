@@ -20,9 +20,8 @@ pub mod vector;
 
 use bytes::Bytes;
 use rutile_error::{Error, Result};
-use rutile_expr::index_key;
-use rutile_expr::store_plan::scan::split_value;
-use rutile_expr::types::Datum;
+use rutile_types::scan::split_value;
+use rutile_types::{Datum, index_key};
 
 use super::index::{self, IndexEntry};
 use super::row::{Handle, PREFIX_LEN};

@@ -5,14 +5,14 @@
 
 use std::collections::HashSet;
 
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::json::{Json, JsonView};
-use rutile_expr::types::{Datum, FieldType};
+use rutile_error::{Error, Result};
 use rutile_expr::{EvalContext, OnBadValue, json_table};
+use rutile_types::field_type::Family;
+use rutile_types::json::{Json, JsonView};
+use rutile_types::{Datum, FieldType};
 
 use super::EntrySink;
 use crate::model::ColumnInfo;
-use rutile_error::{Error, Result};
 
 /// Maximum number of distinct values per row, which bounds the work of writing one row. MySQL's limit depends on
 /// the key type and is lower.

@@ -8,13 +8,13 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
 use rutile_client::KvPair;
-use rutile_expr::Expr;
+use rutile_expr::{Expr, batch};
 
 pub(crate) use self::search::{SearchResult, run};
 use super::reader::row_limit;
 use super::row_batch::{BatchDecoder, FEW_ROWS};
 use super::row_fetch::RowFetch;
-use crate::operator::{ExecContext, RowStream, filter, limit};
+use crate::operator::{ExecContext, RowStream, limit};
 use rutile_error::Result;
 use rutile_planner::plan::physical::{IndexLookup, PhysicalPlan};
 
@@ -68,7 +68,7 @@ impl RankedRows {
         while self.remaining > 0 {
             self.ctx.statement.check_cancelled()?;
             let Some(rows) = self.next_rows().await? else { break };
-            let batch = filter::filter(self.decoder.decode(&rows)?, &self.filter, &self.ctx.eval)?;
+            let batch = batch::filter(self.decoder.decode(&rows)?, &self.filter, &self.ctx.eval)?;
             let count = batch.num_rows().min(self.remaining);
             if count > 0 {
                 self.remaining -= count;

@@ -11,24 +11,24 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
 use rutile_client::{ReadView, ScanOptions};
-use rutile_expr::array::datum_at;
-use rutile_expr::fulltext::{FullTextOptions, FullTextParser, Posting, Postings, Scorer, Search, SearchMode};
-use rutile_expr::store_plan::StorePlan;
-use rutile_expr::store_plan::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
-use rutile_expr::types::{Datum, FieldType};
-use rutile_proto::key::KeyRange;
-
-use crate::operator::scan::gather;
-use crate::operator::scan::row_batch::{BatchDecoder, FEW_ROWS, rows_spec};
-use crate::operator::scan::row_fetch::RowFetch;
-use crate::operator::{ExecContext, filter};
 use rutile_error::{Error, Result};
+use rutile_expr::fulltext::{FullTextOptions, FullTextParser, Posting, Postings, Scorer, Search, SearchMode};
+use rutile_operators::store_plan::StorePlan;
 use rutile_planner::plan::logical::row_key_type;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::{AsOf, FullTextSearch};
+use rutile_proto::key::KeyRange;
 use rutile_schema::model::{HandleKind, IndexInfo, IndexKind, TableInfo};
 use rutile_schema::table::index_kind::full_text::{scan_parts, search_syntax, term_range};
 use rutile_schema::table::row::{Handle, PREFIX_LEN, handle_of_row_key, row_key, row_range};
+use rutile_types::array::datum_at;
+use rutile_types::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
+use rutile_types::{Datum, FieldType, array};
+
+use crate::operator::ExecContext;
+use crate::operator::scan::gather;
+use crate::operator::scan::row_batch::{BatchDecoder, FEW_ROWS, rows_spec};
+use crate::operator::scan::row_fetch::RowFetch;
 
 /// A range with at least this many keys is read by the coprocessor, which returns columns and caches them.
 const COPROCESSOR_KEYS_MIN: usize = 256;
@@ -298,7 +298,7 @@ impl IndexSearch<'_> {
             }
             decoder.reserve(pairs.len());
             pairs.iter().try_for_each(|pair| decoder.push(&pair.key, &pair.value))?;
-            visit(filter::batch(&schema, decoder.finish(), pairs.len())?)?;
+            visit(array::from_arrays(&schema, decoder.finish(), pairs.len())?)?;
         }
         Ok(())
     }

@@ -12,12 +12,12 @@ use std::sync::atomic::Ordering;
 
 use rutile_base::checkpoint::checkpoint;
 use rutile_expr::func::string::like::Pattern;
-use rutile_expr::index_key::{self, KeyPart};
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, Expr, ValueCharge};
 use rutile_proto::codec;
 use rutile_proto::key::KeyRange;
+use rutile_types::field_type::Family;
+use rutile_types::index_key::{self, KeyPart};
+use rutile_types::{Datum, FieldType};
 
 pub use self::position::point_value;
 use self::position::{ValuePosition, locate_value};

@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 
 use rutile_expr::convert::assignment::to_enum;
-use rutile_expr::types::field_type::Family;
-use rutile_expr::types::format::{enum_name, set_names};
-use rutile_expr::types::{Datum, Decimal, Duration, FieldType, MysqlType, Time};
+use rutile_types::field_type::Family;
+use rutile_types::format::{enum_name, set_names};
+use rutile_types::{Datum, Decimal, Duration, FieldType, MysqlType, Time};
 
 /// The position of a value relative to the values that a key column can hold.
 pub(super) enum ValuePosition {

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use rutile_client::KvPair;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
-use rutile_expr::types::Datum;
 use rutile_planner::plan::logical::ROW_KEY_OFFSET;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::range::{AccessConditions, RangeExpr};
@@ -14,6 +13,7 @@ use rutile_proto::key::KeyRange;
 use rutile_schema::model::{ColumnInfo, HandleKind, IndexInfo, IndexKind};
 use rutile_schema::table::index_kind::payload;
 use rutile_schema::table::index_kind::spatial::{self, Window};
+use rutile_types::Datum;
 
 /// A search for the union of some windows.
 pub(crate) struct SpatialSearch {
@@ -72,7 +72,7 @@ impl SpatialSearch {
         let column = self.only_column?;
         let geometry = spatial::stored_geometry(payload(&entry.value))?;
         let mut row = Vec::with_capacity(2 * geometry.len());
-        rutile_expr::row::encode(&[(column, &Datum::Bytes(geometry.to_vec()))], &mut row);
+        rutile_types::row::encode(&[(column, &Datum::Bytes(geometry.to_vec()))], &mut row);
         Some(row.into())
     }
 }

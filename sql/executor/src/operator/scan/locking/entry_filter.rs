@@ -7,14 +7,14 @@ use arrow::array::{ArrayRef, AsArray, UInt32Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt32Type};
 use arrow::record_batch::RecordBatch;
 use rutile_client::KvPair;
-use rutile_expr::{EvalContext, Expr};
-
-use crate::operator::filter;
-use crate::operator::scan::key_ranges::SpatialSearch;
-use crate::operator::scan::row_batch::BatchDecoder;
 use rutile_error::Result;
+use rutile_expr::{EvalContext, Expr, batch};
 use rutile_planner::plan::physical::{IndexLookup, TableAccess};
 use rutile_schema::model::HandleKind;
+use rutile_types::array;
+
+use crate::operator::scan::key_ranges::SpatialSearch;
+use crate::operator::scan::row_batch::BatchDecoder;
 
 /// The conditions of an index lookup that its entries can decide.
 pub(super) enum EntryFilter {
@@ -85,7 +85,7 @@ pub(super) fn filter_with_indexes(
     let rows = batch.num_rows();
     let schema = batch.schema();
     if rows <= 1 || predicates.is_empty() {
-        let passed = filter::filter(batch, predicates, eval)?;
+        let passed = batch::filter(batch, predicates, eval)?;
         let indexes = (0..passed.num_rows()).collect();
         return Ok((passed, indexes));
     }
@@ -93,9 +93,9 @@ pub(super) fn filter_with_indexes(
     fields.push(Arc::new(Field::new("", DataType::UInt32, false)));
     let mut columns: Vec<ArrayRef> = batch.columns().to_vec();
     columns.push(Arc::new(UInt32Array::from_iter_values(0..rows as u32)));
-    let numbered = filter::batch(&Arc::new(Schema::new(fields)), columns, rows)?;
-    let passed = filter::filter(numbered, predicates, eval)?;
+    let numbered = array::from_arrays(&Arc::new(Schema::new(fields)), columns, rows)?;
+    let passed = batch::filter(numbered, predicates, eval)?;
     let (columns, numbers) = passed.columns().split_at(schema.fields().len());
     let indexes = numbers[0].as_primitive::<UInt32Type>().values().iter().map(|row| *row as usize).collect();
-    Ok((filter::batch(&schema, columns.to_vec(), passed.num_rows())?, indexes))
+    Ok((array::from_arrays(&schema, columns.to_vec(), passed.num_rows())?, indexes))
 }

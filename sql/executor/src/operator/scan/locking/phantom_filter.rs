@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use rutile_client::{KvPair, ScanFilter};
-use rutile_expr::store_plan::scan::{ScanDecoder, ScanSpec};
-use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down, wire};
-use rutile_expr::{EvalContext, Expr};
+use rutile_expr::{EvalContext, Expr, batch};
+use rutile_operators::store_plan::{StorePlan, StoreStep, can_push_down, wire};
+use rutile_types::scan::{ScanDecoder, ScanSpec};
 
-use crate::operator::filter;
 use rutile_error::Result;
+use rutile_types::array;
 
 /// Returns a filter of those `predicates` that depend only on the row, if there are any.
 pub(super) fn build(scan: Arc<ScanSpec>, predicates: &[Expr], eval: &EvalContext) -> Option<ScanFilter> {
@@ -30,7 +30,7 @@ fn passes(plan: &[u8], pair: &KvPair) -> Result<bool> {
     let (plan, eval, _) = wire::decode_plan(plan)?;
     let mut decoder = ScanDecoder::new(Arc::clone(&plan.scan), 1);
     decoder.push(&pair.key, &pair.value)?;
-    let row = filter::batch(&plan.scan.arrow(), decoder.finish(), 1)?;
+    let row = array::from_arrays(&plan.scan.arrow(), decoder.finish(), 1)?;
     let predicates: Vec<Expr> = plan.steps.iter().flat_map(StoreStep::exprs).cloned().collect();
-    Ok(filter::filter(row, &predicates, &eval)?.num_rows() > 0)
+    Ok(batch::filter(row, &predicates, &eval)?.num_rows() > 0)
 }

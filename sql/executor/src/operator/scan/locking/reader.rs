@@ -12,11 +12,18 @@ use rutile_client::{
     AbsentKey, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges,
     LockedValue, RangeSlot, Transaction,
 };
-use rutile_expr::row::RowView;
-use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
-use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr};
+use rutile_error::{Error, Result};
+use rutile_expr::{EvalContext, Expr, batch};
+use rutile_operators::store_plan::{StorePlan, StoreStep, can_push_down};
+use rutile_planner::context::FastPath;
+use rutile_planner::plan::logical::{LimitClause, LockClause, LockWaitPolicy};
+use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::{IndexInfo, TableInfo};
+use rutile_schema::table::index_kind::{entry_keys, handle_of_entry};
+use rutile_schema::table::row::{PREFIX_LEN, decode_column, row_key, table_of_key};
+use rutile_types::Datum;
+use rutile_types::row::RowView;
 
 use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};
@@ -25,14 +32,7 @@ use crate::key_set::KeySet;
 use crate::operator::scan::key_ranges::SpatialSearch;
 use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
 use crate::operator::scan::{gather, point_get};
-use crate::operator::{ExecContext, RowStream, filter, limit};
-use rutile_error::{Error, Result};
-use rutile_planner::context::FastPath;
-use rutile_planner::plan::logical::{LimitClause, LockClause, LockWaitPolicy};
-use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
-use rutile_schema::model::{IndexInfo, TableInfo};
-use rutile_schema::table::index_kind::{entry_keys, handle_of_entry};
-use rutile_schema::table::row::{PREFIX_LEN, decode_column, row_key, table_of_key};
+use crate::operator::{ExecContext, RowStream, limit};
 
 /// Maximum number of keys in a page.
 const PAGE_ROWS_MAX: usize = 1024;
@@ -345,7 +345,7 @@ impl LockingReader {
                 batch = batch.slice(0, self.page.matches.len());
             }
             return match &self.project {
-                Some((exprs, schema)) => filter::project(&batch, exprs, schema, &self.ctx.eval).map(Some),
+                Some((exprs, schema)) => batch::project(&batch, exprs, schema, &self.ctx.eval).map(Some),
                 None => Ok(Some(batch)),
             };
         }

@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_client::LockScanner;
-use rutile_expr::index_key;
+use rutile_error::Result;
+use rutile_planner::plan::physical::{PointKey, TableAccess};
+use rutile_planner::plan::range::AccessConditions;
 use rutile_proto::key::KeyRange;
+use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
+use rutile_schema::table::index::{handle_of_values, key_part, unique_key};
+use rutile_schema::table::row::{PREFIX_LEN, row_key};
+use rutile_types::index_key;
 
 use crate::operator::ExecContext;
 use crate::operator::scan::full_text::SearchResult;
 use crate::operator::scan::{io_counts, key_ranges, partitions, point_get};
-use rutile_error::Result;
-use rutile_planner::plan::physical::{PointKey, TableAccess};
-use rutile_planner::plan::range::AccessConditions;
-use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
-use rutile_schema::table::index::{handle_of_values, key_part, unique_key};
-use rutile_schema::table::row::{PREFIX_LEN, row_key};
 
 /// Length of the index id that follows the table prefix, and of an integer handle.
 const ID_LEN: usize = 8;

@@ -6,13 +6,13 @@
 
 use arrow::record_batch::RecordBatch;
 use futures::TryStreamExt;
+use rutile_error::Result;
 use rutile_expr::Expr;
-use rutile_expr::array::datum_at;
+use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
+use rutile_types::array::datum_at;
 
 use crate::operator;
 use crate::operator::ExecContext;
-use rutile_error::Result;
-use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 
 /// Locks the rows that the statement's join reads for one row of its first table.
 ///

@@ -9,9 +9,9 @@ mod cell;
 mod search;
 
 use rutile_error::{Error, Result};
-use rutile_expr::types::Datum;
 use rutile_spatial::srs::WGS84;
 use rutile_spatial::{Coord, Geometry, GeometryType, Srs, Stored};
+use rutile_types::Datum;
 
 use self::bounds::{Bounds, FLATTENING_MAX, Globe};
 use self::cell::CELL_BITS;

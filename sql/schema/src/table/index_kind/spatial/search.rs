@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use rutile_error::Result;
-use rutile_expr::types::Datum;
 use rutile_expr::{Call, EvalContext, Expr};
 use rutile_spatial::{Srs, Stored};
+use rutile_types::Datum;
 
 use super::bounds::{Bounds, Globe};
 use super::cell::{self, CELL_BITS};

@@ -6,8 +6,8 @@ pub mod code;
 
 use bytes::Bytes;
 use rutile_error::Result;
-use rutile_expr::types::Datum;
 use rutile_expr::vector::{check_shape, kernel};
+use rutile_types::Datum;
 
 use super::EntrySink;
 use crate::model::{IndexInfo, IndexKind, TableInfo, VectorMetric};
