@@ -19,12 +19,14 @@ use crate::field_type::Family;
 use crate::{Datum, Decimal, Duration, FieldType, Time};
 
 /// Converts an `ethnum` 256-bit integer to Arrow's `i256`.
+#[inline]
 #[must_use]
 pub fn to_arrow_i256(value: I256) -> i256 {
     i256::from_le_bytes(value.to_le_bytes())
 }
 
 /// Converts Arrow's `i256` to an `ethnum` 256-bit integer.
+#[inline]
 #[must_use]
 pub fn from_arrow_i256(value: i256) -> I256 {
     I256::from_le_bytes(value.to_le_bytes())
@@ -72,6 +74,7 @@ impl<'a> DatumReader<'a> {
     }
 
     /// Returns the value at `row`.
+    #[inline]
     #[must_use]
     pub fn get(&self, row: usize) -> Datum {
         fn datum_or_null<T, A: Array>(
@@ -156,6 +159,7 @@ impl ColumnBuilder {
     }
 
     /// Appends NULL.
+    #[inline]
     pub fn push_null(&mut self) {
         match self {
             ColumnBuilder::Null(rows) => *rows += 1,
@@ -222,6 +226,7 @@ impl ColumnBuilder {
     }
 
     /// Returns the number of rows appended.
+    #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
         use arrow::array::ArrayBuilder as _;
@@ -238,6 +243,7 @@ impl ColumnBuilder {
     }
 
     /// Returns true if no rows have been appended.
+    #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -12,6 +12,7 @@ pub const BATCH_ROWS_MAX: usize = 8192;
 pub const BATCH_BYTES_MAX: usize = 64 << 20;
 
 /// Returns the offsets of a column's values, if they are strings.
+#[inline]
 fn string_offsets(column: &ArrayRef) -> Option<&[i32]> {
     match column.data_type() {
         DataType::Utf8 => Some(column.as_string::<i32>().value_offsets()),

@@ -29,12 +29,14 @@ pub enum Datum {
 }
 
 impl Datum {
+    #[inline]
     #[must_use]
     pub fn is_null(&self) -> bool {
         matches!(self, Datum::Null)
     }
 
     /// Returns the bytes of a string.
+    #[inline]
     #[must_use]
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
@@ -45,6 +47,7 @@ impl Datum {
     }
 
     /// Returns a string as text, or `None` for other values and for bytes that are not UTF-8.
+    #[inline]
     #[must_use]
     pub fn as_str(&self) -> Option<&str> {
         match self {
@@ -55,6 +58,7 @@ impl Datum {
     }
 
     /// Returns an integer value if it fits in `i64`.
+    #[inline]
     #[must_use]
     pub fn as_i64(&self) -> Option<i64> {
         match self {
@@ -65,6 +69,7 @@ impl Datum {
     }
 
     /// Returns an integer value if it fits in `u64`.
+    #[inline]
     #[must_use]
     pub fn as_u64(&self) -> Option<u64> {
         match self {
@@ -75,6 +80,7 @@ impl Datum {
     }
 
     /// Converts a boolean to 1 or 0.
+    #[inline]
     #[must_use]
     pub fn bool(v: bool) -> Datum {
         Datum::Int(i64::from(v))
@@ -82,60 +88,70 @@ impl Datum {
 }
 
 impl From<i64> for Datum {
+    #[inline]
     fn from(v: i64) -> Datum {
         Datum::Int(v)
     }
 }
 
 impl From<u64> for Datum {
+    #[inline]
     fn from(v: u64) -> Datum {
         Datum::UInt(v)
     }
 }
 
 impl From<f64> for Datum {
+    #[inline]
     fn from(v: f64) -> Datum {
         Datum::Double(v)
     }
 }
 
 impl From<&str> for Datum {
+    #[inline]
     fn from(v: &str) -> Datum {
         Datum::String(v.to_string())
     }
 }
 
 impl From<String> for Datum {
+    #[inline]
     fn from(v: String) -> Datum {
         Datum::String(v)
     }
 }
 
 impl From<Vec<u8>> for Datum {
+    #[inline]
     fn from(v: Vec<u8>) -> Datum {
         Datum::Bytes(v)
     }
 }
 
 impl From<Decimal> for Datum {
+    #[inline]
     fn from(v: Decimal) -> Datum {
         Datum::Decimal(v)
     }
 }
 
 impl From<Time> for Datum {
+    #[inline]
     fn from(v: Time) -> Datum {
         Datum::Time(v)
     }
 }
 
 impl From<Duration> for Datum {
+    #[inline]
     fn from(v: Duration) -> Datum {
         Datum::Duration(v)
     }
 }
 
 impl<T: Into<Datum>> From<Option<T>> for Datum {
+    #[inline]
     fn from(v: Option<T>) -> Datum {
         v.map_or(Datum::Null, Into::into)
     }

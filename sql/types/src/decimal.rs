@@ -36,6 +36,7 @@ const fn pow10_i128_table() -> [i128; POW10_I128_COUNT] {
 pub static POW10: [i128; POW10_I128_COUNT] = pow10_i128_table();
 
 /// 10^n as a 256-bit number; n up to 76.
+#[inline]
 #[must_use]
 pub fn pow10(n: u32) -> I256 {
     if n < POW10_I128_COUNT as u32 {
@@ -61,40 +62,47 @@ impl Decimal {
     pub const ZERO: Decimal = Decimal { value: I256::ZERO, scale: 0 };
 
     /// `value / 10^scale`.
+    #[inline]
     #[must_use]
     pub fn new(value: I256, scale: u8) -> Decimal {
         Decimal { value, scale }
     }
 
     /// `value / 10^scale`.
+    #[inline]
     #[must_use]
     pub fn from_i128(value: i128, scale: u8) -> Decimal {
         Decimal { value: I256::new(value), scale }
     }
 
     /// Returns the unscaled integer value.
+    #[inline]
     #[must_use]
     pub fn unscaled(&self) -> I256 {
         self.value
     }
 
     /// Returns the unscaled integer value if it fits in `i128`.
+    #[inline]
     #[must_use]
     pub fn unscaled_i128(&self) -> Option<i128> {
         i128::try_from(self.value).ok()
     }
 
     /// Returns the number of fractional digits.
+    #[inline]
     #[must_use]
     pub fn scale(&self) -> u8 {
         self.scale
     }
 
+    #[inline]
     #[must_use]
     pub fn is_zero(&self) -> bool {
         self.value == I256::ZERO
     }
 
+    #[inline]
     #[must_use]
     pub fn is_negative(&self) -> bool {
         self.value < 0
@@ -112,12 +120,14 @@ impl Decimal {
     }
 
     /// Returns the precision of this value as a literal, which is at least its scale.
+    #[inline]
     #[must_use]
     pub fn precision(&self) -> u32 {
         self.digits().max(u32::from(self.scale))
     }
 
     /// Returns the number of integer digits, or 0 if the magnitude is below 1.
+    #[inline]
     #[must_use]
     pub fn int_digits(&self) -> u32 {
         let digits = self.digits();
@@ -131,6 +141,7 @@ impl Decimal {
     }
 
     /// Returns true if the value fits in `precision` digits at its current scale.
+    #[inline]
     #[must_use]
     pub fn fits(&self, precision: u32) -> bool {
         self.value.abs() < pow10(precision)
@@ -155,24 +166,28 @@ impl Decimal {
 
     /// Rounds to `digits` fractional digits. A negative count rounds integer digits. The scale never
     /// increases.
+    #[inline]
     #[must_use]
     pub fn round(&self, digits: i64) -> Decimal {
         self.round_with(digits, div_round)
     }
 
     /// Truncates to `digits` fractional digits. A negative count zeroes integer digits.
+    #[inline]
     #[must_use]
     pub fn truncate(&self, digits: i64) -> Decimal {
         self.round_with(digits, |value, divisor| value / divisor)
     }
 
     /// Rounds toward negative infinity.
+    #[inline]
     #[must_use]
     pub fn floor(&self) -> Decimal {
         self.round_with(0, |v, d| if v % d < 0 { v / d - 1 } else { v / d })
     }
 
     /// Rounds toward positive infinity.
+    #[inline]
     #[must_use]
     pub fn ceil(&self) -> Decimal {
         self.round_with(0, |v, d| if v % d > 0 { v / d + 1 } else { v / d })
@@ -292,11 +307,13 @@ impl Decimal {
         Some(Decimal { value: a % b, scale })
     }
 
+    #[inline]
     #[must_use]
     pub fn neg(&self) -> Decimal {
         Decimal { value: -self.value, scale: self.scale }
     }
 
+    #[inline]
     #[must_use]
     pub fn abs(&self) -> Decimal {
         Decimal { value: self.value.abs(), scale: self.scale }
@@ -434,6 +451,7 @@ impl DecimalLiteral<'_> {
     const GROUPS: usize = 9;
 
     /// Splits text that consists of digits and at most one point.
+    #[inline]
     #[must_use]
     pub fn new(text: &str) -> DecimalLiteral<'_> {
         let (integer, fraction) = text.split_once('.').unwrap_or((text, ""));
@@ -508,6 +526,7 @@ fn from_bigint(value: num_bigint::BigInt, from: u32, to: u32) -> Option<Decimal>
 }
 
 impl PartialEq for Decimal {
+    #[inline]
     fn eq(&self, other: &Decimal) -> bool {
         self.cmp(other) == Ordering::Equal
     }
@@ -516,6 +535,7 @@ impl PartialEq for Decimal {
 impl Eq for Decimal {}
 
 impl PartialOrd for Decimal {
+    #[inline]
     fn partial_cmp(&self, other: &Decimal) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -538,12 +558,14 @@ impl Ord for Decimal {
 }
 
 impl From<i64> for Decimal {
+    #[inline]
     fn from(v: i64) -> Decimal {
         Decimal { value: I256::from(v), scale: 0 }
     }
 }
 
 impl From<u64> for Decimal {
+    #[inline]
     fn from(v: u64) -> Decimal {
         Decimal { value: I256::from(v), scale: 0 }
     }

@@ -266,6 +266,7 @@ impl FieldType {
     }
 
     /// The value family.
+    #[inline]
     #[must_use]
     pub fn family(&self) -> Family {
         use MysqlType as T;
@@ -310,24 +311,28 @@ impl FieldType {
     }
 
     /// Returns true for character and binary strings, but not for ENUM or SET.
+    #[inline]
     #[must_use]
     pub fn is_string(&self) -> bool {
         self.family() == Family::String
     }
 
     /// Returns true for strings with the `binary` character set.
+    #[inline]
     #[must_use]
     pub fn is_binary_string(&self) -> bool {
         self.is_string() && self.collation == Collation::Binary
     }
 
     /// Returns true for types that have a character set: strings, ENUM and SET.
+    #[inline]
     #[must_use]
     pub fn has_charset(&self) -> bool {
         matches!(self.family(), Family::String | Family::Enum)
     }
 
     /// Returns true for the TEXT and BLOB types.
+    #[inline]
     #[must_use]
     pub fn is_blob(&self) -> bool {
         use MysqlType as T;
@@ -335,34 +340,40 @@ impl FieldType {
     }
 
     /// Returns true for GEOMETRY and its subtypes.
+    #[inline]
     #[must_use]
     pub fn is_geometry(&self) -> bool {
         self.tp == MysqlType::Geometry
     }
 
+    #[inline]
     #[must_use]
     pub fn is_integer(&self) -> bool {
         self.family() == Family::Int
     }
 
+    #[inline]
     #[must_use]
     pub fn is_numeric(&self) -> bool {
         matches!(self.family(), Family::Int | Family::Double | Family::Decimal)
     }
 
     /// Returns true for DATE, DATETIME, TIMESTAMP and TIME.
+    #[inline]
     #[must_use]
     pub fn is_temporal(&self) -> bool {
         matches!(self.family(), Family::Time | Family::Duration)
     }
 
     /// Returns true for TIMESTAMP, the only type whose values are in UTC.
+    #[inline]
     #[must_use]
     pub fn is_timestamp(&self) -> bool {
         self.tp == MysqlType::Timestamp
     }
 
     /// Returns true for DATE, DATETIME and TIMESTAMP.
+    #[inline]
     #[must_use]
     pub fn is_temporal_with_date(&self) -> bool {
         self.family() == Family::Time
@@ -395,6 +406,7 @@ impl FieldType {
 
     /// Returns the number of fractional digits displayed after conversion to DOUBLE, or
     /// [`NOT_FIXED_DECIMALS`] if it is not fixed.
+    #[inline]
     #[must_use]
     pub fn decimal_digits(&self) -> u8 {
         match self.family() {
@@ -405,6 +417,7 @@ impl FieldType {
     }
 
     /// Returns the scale of a value after conversion to DECIMAL.
+    #[inline]
     #[must_use]
     pub fn decimal_scale(&self) -> u8 {
         match self.family() {
@@ -416,6 +429,7 @@ impl FieldType {
     }
 
     /// Returns the fractional seconds precision of a value after conversion to a temporal type.
+    #[inline]
     #[must_use]
     pub fn fsp(&self) -> u8 {
         match self.family() {
@@ -489,6 +503,7 @@ impl FieldType {
     }
 
     /// The smallest and largest signed value of an integer type.
+    #[inline]
     #[must_use]
     pub fn signed_range(&self) -> (i64, i64) {
         use MysqlType as T;
@@ -502,6 +517,7 @@ impl FieldType {
     }
 
     /// The largest unsigned value of an integer type.
+    #[inline]
     #[must_use]
     pub fn unsigned_max(&self) -> u64 {
         use MysqlType as T;

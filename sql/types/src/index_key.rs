@@ -27,6 +27,7 @@ pub struct KeyPart<'a> {
 
 impl<'a> KeyPart<'a> {
     /// Creates an ascending key part without a prefix length.
+    #[inline]
     #[must_use]
     pub fn new(field_type: &'a FieldType) -> KeyPart<'a> {
         KeyPart { field_type, prefix_len: None, descending: false }

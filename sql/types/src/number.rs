@@ -175,6 +175,7 @@ pub fn format_fixed(value: f64, decimals: u8) -> String {
 }
 
 /// Rounds half to even, as when a DOUBLE is converted to an integer.
+#[inline]
 #[must_use]
 pub fn round_half_even(value: f64) -> f64 {
     value.round_ties_even()

@@ -326,6 +326,7 @@ impl ScanDecoder {
     }
 
     /// Returns the number of pairs appended since the last `finish`.
+    #[inline]
     #[must_use]
     pub fn rows(&self) -> usize {
         self.rows

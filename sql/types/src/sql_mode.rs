@@ -53,18 +53,21 @@ impl SqlMode {
     );
 
     /// Returns true if all of `flags` are set.
+    #[inline]
     #[must_use]
     pub const fn contains(self, flags: SqlMode) -> bool {
         self.0 & flags.0 == flags.0
     }
 
     /// Returns the mode with `flags` cleared.
+    #[inline]
     #[must_use]
     pub const fn without(self, flags: SqlMode) -> SqlMode {
         SqlMode(self.0 & !flags.0)
     }
 
     /// Returns true if STRICT_TRANS_TABLES or STRICT_ALL_TABLES is set.
+    #[inline]
     #[must_use]
     pub const fn is_strict(self) -> bool {
         self.0 & (SqlMode::STRICT_TRANS_TABLES.0 | SqlMode::STRICT_ALL_TABLES.0) != 0

@@ -488,6 +488,7 @@ impl EvalContext {
     /// # Errors
     ///
     /// Returns `QueryInterrupted` if it has.
+    #[inline]
     pub fn check_killed(&self) -> Result<()> {
         if self.killed.load(Ordering::Relaxed) { Err(Error::QueryInterrupted) } else { Ok(()) }
     }

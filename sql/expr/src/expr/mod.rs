@@ -394,6 +394,7 @@ impl Expr {
     }
 
     /// The expression's type.
+    #[inline]
     #[must_use]
     pub fn field_type(&self) -> &FieldType {
         match self {

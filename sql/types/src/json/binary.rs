@@ -126,25 +126,30 @@ pub struct JsonView<'a>(&'a [u8]);
 
 impl<'a> JsonView<'a> {
     /// Creates a view of the value at the start of `stored`.
+    #[inline]
     #[must_use]
     pub fn new(stored: &'a [u8]) -> JsonView<'a> {
         JsonView(stored)
     }
 
+    #[inline]
     fn tag(self) -> u8 {
         self.0.first().copied().unwrap_or(NULL)
     }
 
+    #[inline]
     fn u32_at(self, offset: usize) -> usize {
         let bytes = self.0.get(offset..offset + 4).and_then(|bytes| bytes.try_into().ok());
         bytes.map_or(0, u32::from_le_bytes) as usize
     }
 
+    #[inline]
     fn part(self, from: usize, length: usize) -> &'a [u8] {
         self.0.get(from..from.saturating_add(length)).unwrap_or_default()
     }
 
     /// Returns the value's address, which identifies it within its document.
+    #[inline]
     #[must_use]
     pub fn as_ptr(self) -> *const u8 {
         self.0.as_ptr()
@@ -163,27 +168,32 @@ impl<'a> JsonView<'a> {
         self.0.get(..length).unwrap_or(self.0)
     }
 
+    #[inline]
     #[must_use]
     pub fn is_array(self) -> bool {
         self.tag() == ARRAY
     }
 
+    #[inline]
     #[must_use]
     pub fn is_object(self) -> bool {
         self.tag() == OBJECT
     }
 
     /// Returns the number of elements or members, or 0 for a scalar.
+    #[inline]
     #[must_use]
     pub fn count(self) -> usize {
         if self.is_array() || self.is_object() { self.u32_at(5) } else { 0 }
     }
 
+    #[inline]
     fn value_at(self, offset: usize) -> JsonView<'a> {
         JsonView(if offset == 0 { &[] } else { self.0.get(offset..).unwrap_or_default() })
     }
 
     /// Returns the array element at `index`.
+    #[inline]
     #[must_use]
     pub fn element(self, index: usize) -> Option<JsonView<'a>> {
         let exists = self.is_array() && index < self.count();

@@ -27,33 +27,39 @@ impl Duration {
         (total <= DURATION_MICROS_MAX).then_some(Duration(if negative { -total } else { total }))
     }
 
+    #[inline]
     #[must_use]
     pub fn is_negative(self) -> bool {
         self.0 < 0
     }
 
     /// Hours, up to 838.
+    #[inline]
     #[must_use]
     pub fn hours(self) -> u32 {
         (self.0.unsigned_abs() / 3_600_000_000) as u32
     }
 
+    #[inline]
     #[must_use]
     pub fn minutes(self) -> u32 {
         (self.0.unsigned_abs() / 60_000_000 % 60) as u32
     }
 
+    #[inline]
     #[must_use]
     pub fn seconds(self) -> u32 {
         (self.0.unsigned_abs() / 1_000_000 % 60) as u32
     }
 
+    #[inline]
     #[must_use]
     pub fn micros(self) -> u32 {
         (self.0.unsigned_abs() % 1_000_000) as u32
     }
 
     /// Clamps to the TIME range. The flag is false if the value was out of range.
+    #[inline]
     #[must_use]
     pub fn clamp(self) -> (Duration, bool) {
         let clamped = self.0.clamp(-DURATION_MICROS_MAX, DURATION_MICROS_MAX);

@@ -98,6 +98,7 @@ impl IntervalUnit {
     }
 
     /// Returns the length in microseconds of a simple unit shorter than a month.
+    #[inline]
     #[must_use]
     pub fn micros(self) -> i128 {
         match self {
@@ -158,6 +159,7 @@ impl Interval {
     }
 
     /// Returns the interval with the opposite sign.
+    #[inline]
     #[must_use]
     pub fn negate(self) -> Interval {
         Interval { months: self.months.saturating_neg(), micros: -self.micros }

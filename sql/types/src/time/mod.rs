@@ -32,6 +32,7 @@ pub struct Parts {
 
 impl Parts {
     /// Packs the fields into a [`Time`].
+    #[inline]
     #[must_use]
     pub fn pack(&self) -> Time {
         let ym = u64::from(self.year) * 13 + u64::from(self.month);
@@ -41,6 +42,7 @@ impl Parts {
     }
 
     /// Returns true if the time of day is valid.
+    #[inline]
     #[must_use]
     pub fn is_time_of_day_valid(&self) -> bool {
         self.hour < 24 && self.minute < 60 && self.second < 60 && self.micros < 1_000_000
@@ -48,6 +50,7 @@ impl Parts {
 }
 
 /// Returns true for a leap year of the Gregorian calendar.
+#[inline]
 #[must_use]
 pub fn is_leap(year: u32) -> bool {
     // As in MySQL, year 0 is not a leap year.
@@ -55,6 +58,7 @@ pub fn is_leap(year: u32) -> bool {
 }
 
 /// Returns the number of days in a month (1 to 12).
+#[inline]
 #[must_use]
 pub fn days_in_month(year: u32, month: u32) -> u32 {
     match month {
@@ -66,6 +70,7 @@ pub fn days_in_month(year: u32, month: u32) -> u32 {
 }
 
 /// Returns the day number since year 0, as TO_DAYS does. The month and day may be 0.
+#[inline]
 #[must_use]
 pub fn day_number(year: u32, month: u32, day: u32) -> i64 {
     if year == 0 && month == 0 {
@@ -114,12 +119,14 @@ impl Time {
     pub const ZERO: Time = Time(0);
 
     /// A date at midnight.
+    #[inline]
     #[must_use]
     pub fn date(year: u32, month: u32, day: u32) -> Time {
         Parts { year, month, day, ..Parts::default() }.pack()
     }
 
     /// A date and a time of day.
+    #[inline]
     #[must_use]
     pub fn datetime(
         year: u32,
@@ -134,6 +141,7 @@ impl Time {
     }
 
     /// Unpacks the fields.
+    #[inline]
     #[must_use]
     pub fn parts(self) -> Parts {
         Parts {
@@ -147,60 +155,71 @@ impl Time {
         }
     }
 
+    #[inline]
     #[must_use]
     pub fn year(self) -> u32 {
         ((self.0 >> 46) / 13) as u32
     }
 
+    #[inline]
     #[must_use]
     pub fn month(self) -> u32 {
         ((self.0 >> 46) % 13) as u32
     }
 
+    #[inline]
     #[must_use]
     pub fn day(self) -> u32 {
         (self.0 >> 41 & 31) as u32
     }
 
+    #[inline]
     #[must_use]
     pub fn hour(self) -> u32 {
         (self.0 >> 36 & 31) as u32
     }
 
+    #[inline]
     #[must_use]
     pub fn minute(self) -> u32 {
         (self.0 >> 30 & 63) as u32
     }
 
+    #[inline]
     #[must_use]
     pub fn second(self) -> u32 {
         (self.0 >> 24 & 63) as u32
     }
 
+    #[inline]
     #[must_use]
     pub fn micros(self) -> u32 {
         (self.0 & 0xFF_FFFF) as u32
     }
 
     /// Returns true if the date is 0000-00-00, regardless of the time of day.
+    #[inline]
     #[must_use]
     pub fn is_zero_date(self) -> bool {
         self.0 >> 41 == 0
     }
 
     /// Returns true if the month or the day is 0.
+    #[inline]
     #[must_use]
     pub fn has_zero_in_date(self) -> bool {
         self.month() == 0 || self.day() == 0
     }
 
     /// Returns midnight of this day.
+    #[inline]
     #[must_use]
     pub fn to_date(self) -> Time {
         Time(self.0 >> 41 << 41)
     }
 
     /// The time of day.
+    #[inline]
     #[must_use]
     pub fn time_of_day(self) -> Duration {
         let seconds =
@@ -209,12 +228,14 @@ impl Time {
     }
 
     /// Returns the day number, as TO_DAYS does.
+    #[inline]
     #[must_use]
     pub fn day_number(self) -> i64 {
         day_number(self.year(), self.month(), self.day())
     }
 
     /// Microseconds since day number 0.
+    #[inline]
     #[must_use]
     pub fn to_micros(self) -> i64 {
         self.day_number() * 86_400_000_000 + self.time_of_day().0
@@ -266,12 +287,14 @@ impl Time {
     }
 
     /// YYYYMMDD.
+    #[inline]
     #[must_use]
     pub fn date_number(self) -> i64 {
         i64::from(self.year()) * 10_000 + i64::from(self.month()) * 100 + i64::from(self.day())
     }
 
     /// YYYYMMDDhhmmss.
+    #[inline]
     #[must_use]
     pub fn datetime_number(self) -> i64 {
         let clock =

@@ -166,6 +166,7 @@ impl TimeZone {
     }
 
     /// Returns true for the fixed offset '+00:00'.
+    #[inline]
     #[must_use]
     pub fn is_utc(&self) -> bool {
         matches!(self.rules, Rules::Fixed(0))

@@ -84,6 +84,7 @@ charsets! {
 }
 
 impl Charset {
+    #[inline]
     fn info(self) -> &'static CharsetInfo {
         &INFO[self as usize]
     }
@@ -130,6 +131,7 @@ impl Charset {
     }
 
     /// Returns the maximum number of bytes per character.
+    #[inline]
     #[must_use]
     pub fn char_bytes_max(self) -> u32 {
         u32::from(self.info().char_bytes_max)
@@ -165,12 +167,14 @@ impl Charset {
     }
 
     /// Returns true if the external encoding equals the internal UTF-8 representation.
+    #[inline]
     #[must_use]
     pub fn is_utf8(self) -> bool {
         matches!(self, Charset::Utf8mb4 | Charset::Utf8mb3 | Charset::Binary)
     }
 
     /// Returns true for the Unicode encodings.
+    #[inline]
     #[must_use]
     pub fn is_unicode(self) -> bool {
         use Charset as C;
@@ -178,6 +182,7 @@ impl Charset {
     }
 
     /// Returns true if ASCII characters are encoded as the same single bytes.
+    #[inline]
     #[must_use]
     pub fn is_ascii_compatible(self) -> bool {
         // Shift-JIS has a yen sign in place of the backslash.
@@ -185,6 +190,7 @@ impl Charset {
     }
 
     /// Returns true if the character set can represent `c`.
+    #[inline]
     #[must_use]
     pub fn can_encode(self, c: char) -> bool {
         match self {

@@ -21,11 +21,13 @@ use self::list::{Algorithm, CollationInfo, INFO, Pad};
 use super::charset::Charset;
 
 impl Collation {
+    #[inline]
     fn info(self) -> &'static CollationInfo {
         &INFO[self as usize]
     }
 
     /// Returns the MySQL collation id, as used in the protocol.
+    #[inline]
     #[must_use]
     pub fn id(self) -> u16 {
         self.info().id
@@ -36,6 +38,7 @@ impl Collation {
         self.info().name
     }
 
+    #[inline]
     #[must_use]
     pub fn charset(self) -> Charset {
         self.info().charset
@@ -47,11 +50,13 @@ impl Collation {
         self.info().sort_length
     }
 
+    #[inline]
     pub(super) fn algorithm(self) -> Algorithm {
         self.info().algorithm
     }
 
     /// Returns true if trailing spaces are ignored in comparisons (PAD SPACE).
+    #[inline]
     #[must_use]
     pub fn pads_space(self) -> bool {
         matches!(self.info().pad, Pad::Space)
@@ -89,12 +94,14 @@ impl Collation {
 
     /// Returns true for `binary` and the code point `_bin` collations, in which equal strings are identical
     /// apart from padding.
+    #[inline]
     #[must_use]
     pub fn is_bin(self) -> bool {
         matches!(self.algorithm(), Algorithm::Bytes | Algorithm::CodePoint) || self == Collation::Latin1Bin
     }
 
     /// Returns true for `binary` and every `_bin` collation, including those that order by a legacy encoding.
+    #[inline]
     #[must_use]
     pub fn has_binary_order(self) -> bool {
         self.is_bin() || self.name().ends_with("_bin")
@@ -102,12 +109,14 @@ impl Collation {
 
     /// Returns true if equal strings always have equal bytes, so that the bytes can be compared, hashed and
     /// grouped directly.
+    #[inline]
     #[must_use]
     pub fn is_bytewise(self) -> bool {
         !self.pads_space() && matches!(self.algorithm(), Algorithm::Bytes | Algorithm::CodePoint)
     }
 
     /// Compares two strings given as their UTF-8 (or binary) bytes.
+    #[inline]
     #[must_use]
     pub fn compare(self, a: &[u8], b: &[u8]) -> Ordering {
         match self.algorithm() {
@@ -119,6 +128,7 @@ impl Collation {
     }
 
     /// Returns true if two strings are equal in this collation.
+    #[inline]
     #[must_use]
     pub fn equal(self, a: &[u8], b: &[u8]) -> bool {
         a == b || (!self.is_bytewise() && self.compare(a, b) == Ordering::Equal)
@@ -198,6 +208,7 @@ impl Collation {
     }
 
     /// Returns true if two characters are equal for LIKE.
+    #[inline]
     #[must_use]
     pub fn chars_equal(self, a: char, b: char) -> bool {
         if a == b {
