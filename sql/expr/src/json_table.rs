@@ -1,8 +1,8 @@
 //! JSON_TABLE: expands a document into rows.
 //!
 //! Each value matched by the table's path produces one row, or several if nested paths match several values.
-//! Sibling nested paths are expanded one after another: while one fills its columns, those of the others are
-//! NULL.
+//! Sibling nested paths are expanded one after another: while one path fills its columns, the columns of its
+//! siblings are NULL.
 
 use rutile_error::{Error, Result};
 use rutile_types::field_type::Family;

@@ -135,8 +135,9 @@ pub fn input(stream: Batches, schema: SchemaRef) -> Arc<dyn ExecutionPlan> {
     input_with(stream, EquivalenceProperties::new(schema))
 }
 
-/// Like [`input`], for the probe side of an outer hash join, whose rows without a match are to stay in their places.
-/// DataFusion moves them to the end of their batch unless the input is sorted, so this one claims to be.
+/// Like [`input`], for the probe side of an outer hash join, whose unmatched rows must keep their positions.
+/// DataFusion moves unmatched rows to the end of their batch unless the input is sorted, so this input claims
+/// to be sorted.
 #[must_use]
 pub fn input_in_order(stream: Batches, schema: SchemaRef) -> Arc<dyn ExecutionPlan> {
     let ordering = schema.fields().first().map(|field| {

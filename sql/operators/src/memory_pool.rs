@@ -33,8 +33,8 @@ pub struct StatementPool {
 }
 
 impl StatementPool {
-    /// Returns whether an operator should spill to make room for others. One that has just spilled is below the minimum
-    /// share, so it can always go on.
+    /// Returns whether an operator should spill to make room for other statements. An operator that has just
+    /// spilled holds less than the minimum share, so it can always continue.
     fn exceeds_share(&self, reservation: &MemoryReservation, additional: usize) -> bool {
         if !reservation.consumer().can_spill() || reservation.size() < self.memory.share_bytes_min() {
             return false;

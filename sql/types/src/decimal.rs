@@ -210,7 +210,8 @@ impl Decimal {
         }
     }
 
-    /// Returns both values at the larger scale, or at the largest one that leaves room for their integer digits.
+    /// Returns both values at a common scale: the larger of their scales, reduced if necessary to leave room
+    /// for their integer digits.
     fn aligned(&self, other: &Decimal) -> (I256, I256, u8) {
         let mut scale = self.scale.max(other.scale);
         if scale > DECIMAL_SCALE_MAX || self.unscaled_i128().is_none() || other.unscaled_i128().is_none() {

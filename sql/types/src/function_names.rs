@@ -1,7 +1,8 @@
 //! The names of the built-in functions.
 //!
 //! The parser needs the names to tell a built-in function from a stored function. They are listed here, apart
-//! from the implementations, so that the parser does not depend on those. A test of the function registry in
+//! from the implementations, so that the parser does not depend on the implementations. A test of the
+//! function registry in
 //! `rutile-expr` checks that [`SCALAR`] has exactly the registry's names.
 
 /// Returns true if a scalar function or operator has this name, which must be in lower case.

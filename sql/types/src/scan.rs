@@ -45,7 +45,7 @@ pub struct ScanSpec {
 #[derive(Debug, Clone, PartialEq)]
 pub enum ScanSource {
     Rows,
-    /// Index entries with these key parts, which may continue with those of a non-integer handle.
+    /// Index entries with these key parts, which may be followed by the parts of a non-integer handle.
     Entries(Vec<ScanIndexPart>),
 }
 
@@ -292,8 +292,8 @@ impl ScanDecoder {
         };
         for (part, targets) in parts.iter().zip(&self.part_builders).take(parts_read) {
             if rest.is_empty() {
-                // The parts of a composite handle follow those of the index, but a distinct entry has them in its
-                // value.
+                // The parts of a composite handle normally follow the index's parts in the key. A distinct
+                // entry stores the handle in its value instead.
                 rest = stored_handle.unwrap_or_default();
             }
             let key_part = part.key_part();

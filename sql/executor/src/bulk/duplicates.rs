@@ -128,8 +128,11 @@ pub fn find(spaces: Vec<(Option<Arc<IndexInfo>>, SortedInput)>, stops_at_first: 
     Ok(duplicates)
 }
 
-/// Visits the rows in order. A row occupies all of its groups, unless an earlier row occupies one of them. In that case, its
-/// first membership in such a group is passed to `reject`, which returns whether to go on.
+/// Visits the rows in order. A row is accepted if no earlier row occupies any of its groups, and then
+/// occupies them all. Otherwise its first membership in an occupied group is passed to `reject`, which
+/// returns whether to continue.
+///
+/// For example, if row 1 is in group A, row 2 in A and B, and row 3 in B, only row 2 is rejected.
 fn for_each_rejected(
     memberships: &SpillMap,
     config: &SpillConfig,

@@ -23,9 +23,10 @@ const FILES_MIN: usize = 12;
 const FILE_BYTES_MIN: usize = 2 << 20;
 /// Maximum number of files ingested concurrently.
 const FILES_IN_FLIGHT_MAX: usize = 2;
-/// Memory of a pair beyond its data: its own handles, and those in the requests to three stores.
+/// Memory of a pair beyond its data: the `KvPair` itself, and its copies in the requests to three stores.
 const PAIR_OVERHEAD_BYTES: usize = 4 * size_of::<KvPair>();
-/// The fraction of the statement's share that one file may take. Four exist at a time for each of up to two key spaces.
+/// One file may take the statement's share of memory divided by this number. Four files exist at a time for
+/// each of up to two key spaces.
 const FILES_PER_SHARE: usize = 16;
 /// The memory that a file may take however small the share is.
 const FILE_MEMORY_BYTES_MIN: usize = 8 << 20;

@@ -1,8 +1,8 @@
 //! The queue for working memory. Spilling cannot reduce a statement below its minimum share, so only as many large
 //! statements run at once as the budget has such minimums. The others wait, first in, first out, while they hold little.
 //!
-//! The queue is never part of a deadlock: a statement needs only one slot for all its operators, and one that may hold or
-//! request locks neither waits nor takes a slot.
+//! The queue is never part of a deadlock: a statement needs only one slot for all its operators, and a
+//! statement that may hold or request locks neither waits nor takes a slot.
 
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -20,7 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The minimum shares per slot: three for buffered rows and their merge, and one for the part of the budget that is not shared.
 const SHARES_PER_SLOT: usize = 4;
-/// The time that a statement without a slot gets to take its memory, before the next one may follow it.
+/// The minimum interval between two waiting statements that proceed without a slot. It gives the first
+/// statement time to take its memory.
 const BYPASS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The slots for the large statements of one SQL server.

@@ -177,7 +177,7 @@ impl StatementContext {
         self.variable_types.as_ref().map_or_else(|| param_types(&self.eval), |types| types.to_vec())
     }
 
-    /// Returns the values of the parameters, for a cached plan to add those of its slots.
+    /// Returns the values of the parameters, so that a cached plan can append the values of its slots.
     pub fn params_mut(&mut self) -> &mut Vec<Datum> {
         if Arc::get_mut(&mut self.eval).is_none() {
             let params = self.eval.params.clone();

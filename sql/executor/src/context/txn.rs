@@ -282,7 +282,7 @@ impl StatementTxn {
         }
     }
 
-    /// Returns the lock that a scan takes at this isolation level, given the one in its plan.
+    /// Returns the lock that a scan takes at this isolation level, given the lock clause in its plan.
     pub fn effective_lock(&self, lock: Option<LockClause>) -> Option<LockClause> {
         lock.filter(|clause| !clause.source || self.locks_gaps())
     }

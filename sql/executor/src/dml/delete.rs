@@ -76,7 +76,7 @@ async fn delete_chunk(
             let Some(handle) = &candidate.handles[index] else { continue };
             let (row, current);
             if may_have_cascaded {
-                // A cascade from an earlier row may have deleted or changed this one.
+                // A cascade from an earlier row may have deleted or changed this row.
                 current = writer.current_row(dml::target_row(target, &candidate.row), handle)?;
                 let Some(current) = &current else { continue };
                 row = current.as_slice();

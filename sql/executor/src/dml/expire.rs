@@ -256,7 +256,8 @@ pub(super) async fn delete(table: &TableInfo, rows: &ExpiredRows, ctx: &ExecCont
             let Some(value) = locked.value.filter(|_| locked.exists && !locked.skipped) else { continue };
             let handle = row::handle_of_row_key(table, key)?;
             let values = row::decode_row(&eval, table, &handle, &value)?;
-            // After EXCHANGE PARTITION … WITHOUT VALIDATION, the writer could take another row for this one.
+            // After EXCHANGE PARTITION … WITHOUT VALIDATION, a row can be in the wrong partition. The writer
+            // would then delete the row with the same handle in the partition that the values belong to.
             let is_in_place =
                 writer.physical(&values).is_ok_and(|physical| physical.id == row::table_of_key(key));
             let time = match &virtual_time {

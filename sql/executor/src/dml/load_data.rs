@@ -257,7 +257,8 @@ impl Loader<'_> {
         ColumnSlot { table: &table.name, column: &table.columns[offset], row: self.row_number }
     }
 
-    /// Appends the values of the SET clause. Each sees those before it, and the defaults of the other columns.
+    /// Appends the values of the SET clause. Each assignment sees the results of the earlier assignments, and
+    /// the defaults of the other columns.
     async fn assign(&mut self, values: &mut Vec<Datum>) -> Result<()> {
         let mut row = self.inserter.default_row()?;
         for (offset, value) in self.targets.iter().filter_map(FieldTarget::column).zip(values.iter()) {

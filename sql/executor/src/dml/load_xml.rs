@@ -105,7 +105,7 @@ fn next_token(input: &[u8]) -> Option<(Token<'_>, usize)> {
     }
 }
 
-/// Splits off the bytes before the first one that `is_end`.
+/// Splits off the bytes before the first byte for which `is_end` returns true.
 fn split_until(bytes: &[u8], is_end: impl Fn(u8) -> bool) -> (&[u8], &[u8]) {
     bytes.split_at(bytes.iter().position(|byte| is_end(*byte)).unwrap_or(bytes.len()))
 }

@@ -26,7 +26,7 @@ use crate::operator::subquery::subquery_value;
 use crate::writer::is_row_error;
 
 /// Returns the outcome of a statement with this result. Before it reports a row's error, it takes the deferred locks
-/// of the earlier rows, because InnoDB would have waited for those first.
+/// of the earlier rows, because InnoDB would have waited for these locks first.
 pub(crate) async fn finish(result: Result<()>, ctx: &StatementContext) -> Result<Output> {
     if result.as_ref().is_err_and(is_row_error)
         && let Some(txn) = ctx.txn.active_transaction()

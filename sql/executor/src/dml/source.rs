@@ -201,7 +201,7 @@ struct PageUndo {
 }
 
 impl TentativePages {
-    /// Returns `None` unless the plan is a locking scan below nothing but projections and limits.
+    /// Returns `None` unless the plan is a locking scan with only projections and limits above it.
     fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<Option<TentativePages>> {
         let mut scan = plan;
         let mut projections = Vec::new();
@@ -220,7 +220,8 @@ impl TentativePages {
                 _ => break,
             };
         }
-        // A row that a page releases after its writes may have become the parent of one of them.
+        // A page releases the locks of its rejected rows after its writes. In a table that references itself,
+        // a rejected row may by then be the parent of a written row.
         let is_own_parent = |table: &TableInfo| super::may_have_cascaded(1, table, ctx);
         if !ctx.statement.txn.locks_gaps() && scan.access().is_some_and(|access| is_own_parent(&access.table))
         {

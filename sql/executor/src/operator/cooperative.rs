@@ -1,5 +1,5 @@
 //! Cooperative yielding: operators periodically yield to other tasks on their thread, and check for
-//! cancellation. Those of a long statement also wait for their turn from the CPU scheduler.
+//! cancellation. The operators of a long statement also wait for their turn from the CPU scheduler.
 
 use std::cell::Cell;
 use std::pin::pin;

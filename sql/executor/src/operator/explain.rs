@@ -54,8 +54,8 @@ pub struct CoprocessorStats {
     pub scanned_keys: u64,
     /// Number of scanned keys that were served from the column cache.
     pub cached_keys: u64,
-    /// Number of those keys that were read from files. `skipped_keys` counts those in blocks in which no row
-    /// could match.
+    /// Number of cached keys that were read from files. `skipped_keys` counts the keys in blocks in which no
+    /// row could match.
     pub file_keys: u64,
     pub skipped_keys: u64,
     /// Number of requests served from the coprocessor cache.

@@ -68,7 +68,7 @@ impl Offset {
         self.0.fetch_sub(rows, Ordering::Relaxed);
     }
 
-    /// Discards those first rows of a stream that remain to be skipped when they arrive.
+    /// Discards rows from the start of a stream until no rows of the offset remain to be skipped.
     pub(crate) fn discard_from(self, rows: RowStream) -> RowStream {
         let rest = move |batch: RecordBatch| {
             let skipped = self.rows_left().min(batch.num_rows());
@@ -88,7 +88,8 @@ pub(crate) fn open(input: &PhysicalPlan, clause: &LimitClause, ctx: &ExecContext
     let can_skip = bounds.count > 0 && takes_offset(input) && ctx.statement.allows(FastPath::OffsetSkipping);
     let offset = match bounds.skip {
         _ if !can_skip => None,
-        // The offset of a LIMIT above is passed on if it ends within the rows of this one.
+        // This LIMIT has no offset. The offset of an enclosing LIMIT is passed on if it is less than this
+        // LIMIT's row count.
         0 => ctx.offset.clone().filter(|offset| offset.rows_left() < bounds.count),
         rows => Some(Offset(Arc::new(AtomicUsize::new(rows)))),
     };
@@ -139,7 +140,7 @@ pub fn apply(input: RowStream, clause: &LimitClause, bounds: Bounds, ctx: &ExecC
 }
 
 /// Returns the rows within `bounds`. If there is a statement, records all rows that were read for its
-/// FOUND_ROWS(), including those that were `skipped` before the input.
+/// FOUND_ROWS(), including the `skipped` rows that the input left out.
 fn limited_after(
     input: RowStream,
     bounds: Bounds,

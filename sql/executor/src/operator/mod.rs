@@ -252,7 +252,7 @@ impl ExecContext {
         ExecContext { new_rows: other_ctes.chain([(number, rows)]).collect(), ..self.clone() }
     }
 
-    /// Returns the view for reads that take no locks. That of a past time lacks the transaction's writes.
+    /// Returns the view for reads that take no locks. The view of a past time lacks the transaction's writes.
     ///
     /// # Errors
     ///

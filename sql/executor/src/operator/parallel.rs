@@ -40,9 +40,9 @@ pub(super) const MORSEL_BYTES_MAX: usize = 2 << 20;
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
 /// The jobs of one operator take the spare memory divided by this.
 const SPARE_BYTES_PER_JOB_BYTE: usize = 16;
-/// Jobs per core, so that the next one is ready when one ends.
+/// Jobs per core, so that another job is ready when a job ends.
 const JOBS_PER_CORE: usize = 2;
-/// Number of jobs until the first one has shown how much memory they need.
+/// Number of jobs in progress until the first job has shown how much memory a job needs.
 const FIRST_JOBS: usize = 2;
 /// Maximum declared length of a string that a job computes for each row.
 const COMPUTED_STRING_LENGTH_MAX: u32 = 1024;
@@ -73,7 +73,8 @@ fn concurrency(ctx: &ExecContext) -> usize {
     }
 }
 
-/// Returns the number of jobs that an operator should keep in progress. Those that get no turn would only wake each other.
+/// Returns the number of jobs that an operator should keep in progress. Under CPU contention the number
+/// follows the allowed cores, because further jobs would get no turn and only wake each other.
 fn jobs_max(ctx: &ExecContext) -> usize {
     let allowed_cores =
         if cpu::is_contended() { cpu::usage().allowed_cores.ceil() as usize } else { usize::MAX };

@@ -210,7 +210,8 @@ pub async fn call<R: PeerRequest>(
     catalog.peers().call(server, request, timeout).await
 }
 
-/// Sends a request to all servers, or only to this one under `rutile_local_monitoring`, and returns the answers.
+/// Sends a request to all servers, or only to this server under `rutile_local_monitoring`, and returns the
+/// answers.
 pub async fn ask_all<R: PeerRequest + Clone>(request: R, ctx: &StatementContext) -> Vec<R::Response> {
     let Some(catalog) = &ctx.catalog else { return Vec::new() };
     let peers = catalog.peers();
@@ -230,7 +231,7 @@ pub async fn ask_all<R: PeerRequest + Clone>(request: R, ctx: &StatementContext)
     for ((server, address), result) in addresses.into_iter().zip(results) {
         match result {
             Ok(answer) => answers.push(answer),
-            // Such a server has no sessions.
+            // A server that is not registered or not serving has no sessions.
             Err(PeerError::NotRegistered | PeerError::NotServing) => {}
             Err(error) if ctx.effects.mark_unreachable(server) => {
                 ctx.eval.warn(&Error::ServerUnreachable { address, reason: error.to_string() });

@@ -1,5 +1,5 @@
-//! Scans of system tables. One that describes tables is computed for a few hundred of them at a time, so that its memory
-//! does not depend on their number, and a LIMIT ends it early.
+//! Scans of system tables. A system table that describes tables is computed for a few hundred tables at a
+//! time, so that its memory does not depend on the number of tables, and a LIMIT ends the scan early.
 
 use std::sync::Arc;
 

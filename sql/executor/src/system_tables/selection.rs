@@ -161,8 +161,8 @@ impl NameFilter<'_> {
         Ok(entries)
     }
 
-    /// Returns the tables that may have rows, in the order of the schema. They need not be visible, but those
-    /// of a database that `access` hides may be omitted.
+    /// Returns the tables that may have rows, in the order of the schema. The result can include tables that
+    /// the user may not see. The tables of a database that `access` hides may be omitted.
     pub(super) fn tables(
         &self,
         schema: &InfoSchema,
@@ -184,7 +184,8 @@ impl NameFilter<'_> {
             let entry = |table: &Arc<TableInfo>| (Arc::clone(info), Arc::clone(table));
             let unusual = || schema.tables_with(TableKey::UnusualName);
             match &names {
-                // The unusual names of other databases could outnumber the tables of this one.
+                // A lookup by name must also visit the tables with unusual names in all databases. It is used
+                // only if they do not outnumber the tables of this database.
                 Some(names) if unusual().nth(all.size()).is_none() => {
                     let named = names.iter().filter_map(|name| schema.permanent(&info.name, name));
                     let mut found: Vec<TableEntry> = named.map(entry).collect();
@@ -198,7 +199,8 @@ impl NameFilter<'_> {
         Ok(tables)
     }
 
-    /// Returns the keys under which the tables are found, if the conditions fix those but not the database.
+    /// Returns the keys under which the tables are found, if the conditions fix these keys but not the
+    /// database.
     fn table_keys(&self) -> Option<Vec<TableKey>> {
         if self.fixed_names(NameKind::Database).is_some() {
             return None;
@@ -215,7 +217,7 @@ impl NameFilter<'_> {
         Some(keys.chain([TableKey::UnusualParent]).collect())
     }
 
-    /// Returns the tables if the conditions fix their IDs, or those of indexes.
+    /// Returns the tables if the conditions fix the IDs of tables or of indexes.
     fn tables_by_id(&self, schema: &InfoSchema) -> Option<Vec<TableEntry>> {
         let kinds = [(NameKind::TableId, 0), (NameKind::IndexId, INDEX_ID_BITS)];
         let (values, shift) =

@@ -144,7 +144,8 @@ fn size<'a>(
     })
 }
 
-/// Returns the values of [`sizes`], with zeros for those that the query does not read and that cost a request.
+/// Returns the values of [`sizes`], with zeros for each value that would cost a request and that the query
+/// does not read.
 pub(super) async fn requested_sizes(
     tables: &[&TableInfo],
     request: &TableRequest<'_>,

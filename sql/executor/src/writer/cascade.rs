@@ -40,7 +40,7 @@ use crate::context::StatementContext;
 const DEPTH_MAX: usize = 15;
 /// Maximum number of parent rows whose children are locked together.
 const BATCH_PARENTS_MAX: usize = 64;
-/// Maximum number of children of each of those rows.
+/// Maximum number of children of each parent row in a batch that is locked together.
 const BATCH_CHILDREN_MAX: usize = 64;
 /// Minimum number of updated rows that are written before their children. An attempt that fails late keeps the locks
 /// on the children of later rows, which is not worth the few requests that fewer rows would save.
@@ -160,8 +160,8 @@ impl<'a> TableWriter<'a> {
         self.locks.prefetch(keys, KeyMode::Parent).await
     }
 
-    /// Appends the keys of a row's parents, except those of `old`. Returns false if the check of the row needs more than
-    /// these, because it scans a range or fails.
+    /// Appends the keys of a row's parents, except the parents of `old`. Returns false if checking the row
+    /// needs more than these keys, because it scans a range or fails.
     pub(super) fn push_parents(
         &self,
         row: &[Datum],
@@ -471,8 +471,9 @@ impl<'a> TableWriter<'a> {
         Ok(false)
     }
 
-    /// Returns the numbers of those changes that leave a child without a parent, each with the foreign key. The changes
-    /// must have been written and locked, without their referential actions. Another row may have taken a removed key.
+    /// Returns the numbers of the changes that leave a child without a parent, each with the foreign key. The
+    /// changes must have been written and locked, without their referential actions. Another row may have
+    /// taken a removed key.
     pub(super) async fn find_orphans(
         &self,
         changes: &[(usize, ParentChange)],
@@ -548,7 +549,8 @@ impl<'a> TableWriter<'a> {
         let mut targets = Vec::new();
         for &change in changes {
             let Some(range) = child.range(self.eval, &change.old)? else { continue };
-            // With a non-unique key, this parent's action would also apply to the children that an earlier one moved.
+            // With a non-unique key, this parent's action would also apply to the children that an earlier
+            // parent's action moved.
             if targets.contains(&range) {
                 return Ok(false);
             }

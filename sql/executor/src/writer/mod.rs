@@ -70,7 +70,7 @@ pub struct TableWriter<'a> {
     has_undone_rows: bool,
     /// Whether [`TableWriter::finish`] may leave index entries unlocked.
     postpones_entry_locks: bool,
-    /// Whether [`TableWriter::update`] predicts its locks, because its row is the only one of the chunk.
+    /// Whether [`TableWriter::update`] predicts its locks, because its row is the only row of the chunk.
     predicts_locks: bool,
     directories: vector::Directories,
 }
@@ -123,7 +123,7 @@ impl<'a> TableWriter<'a> {
         TableWriter { named_partitions, ..self }
     }
 
-    /// Makes every duplicate check lock exclusively, as those of REPLACE and ON DUPLICATE KEY UPDATE do.
+    /// Makes every duplicate check lock exclusively, as in REPLACE and ON DUPLICATE KEY UPDATE.
     pub fn lock_duplicates_exclusively(&mut self) {
         self.unique_mode = KeyMode::Overwrite;
     }
@@ -278,7 +278,7 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Returns the keys that inserting rows will lock, row by row. A row's own keys precede its parents, so that the
-    /// transaction's primary key is one that it writes.
+    /// transaction's primary key is a key that the transaction writes.
     fn keys_of_new_rows(&self, rows: &[(&Row, &Handle)], mode: KeyMode) -> Result<Vec<(Bytes, KeyMode)>> {
         let locks_own_keys = !self.is_checked_at_commit();
         let only_unique = self.txn.mode() == TxnMode::Optimistic || self.txn.locker().defers_write_locks();

@@ -399,8 +399,8 @@ impl TableWriter<'_> {
         self.table.indexes.iter().any(|index| index.unique && !has_same_values(index, before, after))
     }
 
-    /// Locks the keys of the rows that either exist or do not exist after the transaction. Returns those that are no
-    /// longer as it left them.
+    /// Locks the keys of the rows that exist after the transaction or, if `exists` is false, of the rows that
+    /// it deleted. Returns the rows that have changed since the transaction or are in the wrong partition.
     async fn lock_changed(&mut self, rows: &[ChangedRow], exists: bool) -> Result<Causes> {
         let positions: Vec<usize> =
             (0..rows.len()).filter(|at| rows[*at].after.is_some() == exists).collect();
@@ -431,7 +431,9 @@ impl TableWriter<'_> {
         Ok(row::encode_row(self.table, &current)? == row::encode_row(self.table, after)?)
     }
 
-    /// After EXCHANGE PARTITION … WITHOUT VALIDATION, the writer could take another row for this one.
+    /// Returns whether a row is stored in the partition that its values belong to. After EXCHANGE PARTITION …
+    /// WITHOUT VALIDATION it may not be, and the writer would then change the row with the same handle in the
+    /// other partition.
     fn is_in_place(&self, row: &ChangedRow) -> bool {
         let id = row::table_of_key(&row.key);
         row.before

@@ -14,7 +14,8 @@ const TRACKED_BYTES_MIN: usize = 64 << 10;
 /// Total size of the tracked arrays that is not charged, so that ordinary keys do not depend on the quota.
 const UNCHARGED_BYTES_MAX: usize = 32 << 20;
 
-/// The large results of one statement's expressions. The charge for a dropped one ends when the next is added.
+/// The large results of one statement's expressions. A result that has been dropped stays charged until the
+/// next result is added.
 #[derive(Debug, Default)]
 pub(crate) struct LiveResults(Mutex<Option<Box<Tracked>>>);
 

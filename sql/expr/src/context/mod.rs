@@ -70,7 +70,7 @@ impl Warnings {
         work()
     }
 
-    /// Returns the list to which the calling thread has diverted this one, if any.
+    /// Returns the list to which the calling thread has diverted this list's warnings, if any.
     fn diverted(&self) -> Option<Arc<Warnings>> {
         DIVERSION.with_borrow(|diversion| {
             let (address, target) = diversion.as_ref()?;

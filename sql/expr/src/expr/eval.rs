@@ -127,7 +127,8 @@ impl Expr {
         }
         let warnings = ctx.warnings.count();
         match with_charges(ctx, rows, evaluate) {
-            // The strings of both halves would be as large as those of the whole batch.
+            // Splitting helps only for results of fixed width: the string results of two halves would
+            // together be as large as the result for the whole batch.
             Err(Error::MemoryQuotaExceeded)
                 if self.can_split(rows) && self.field_type().arrow().is_primitive() =>
             {

@@ -668,9 +668,9 @@ pub(crate) fn is_infallible(expr: &Expr) -> bool {
 }
 
 impl EvalContext {
-    /// Returns the value that a constant expression has in this execution, or `None` if it is not known yet, as
-    /// that of a subquery. Unlike evaluation, this leaves the plan reusable, so the value may affect estimates
-    /// and costs only.
+    /// Returns the value that a constant expression has in this execution, or `None` if the value is not
+    /// known yet, for example because it comes from a subquery. Unlike evaluation, peeking leaves the plan
+    /// reusable, so the value may affect estimates and costs only.
     #[must_use]
     pub fn peek(&self, expr: &Expr) -> Option<Datum> {
         match expr {

@@ -73,8 +73,9 @@ fn resolve_additive(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<
     Ok(entry.call(vec![a, b], FieldType::bigint().with_unsigned(unsigned), Collation::Binary))
 }
 
-/// Returns the type of floating-point arithmetic. If both operands display a fixed number of decimals, so does the
-/// result, with `increment` more.
+/// Returns the type of floating-point arithmetic. If both operands display a fixed number of decimals, the
+/// result displays the larger number plus `increment`: operands with 2 and 3 decimals and an increment of 4
+/// give 7.
 fn double_result_type(a: &Expr, b: &Expr, increment: u8) -> FieldType {
     let digits = a.field_type().decimal_digits().max(b.field_type().decimal_digits());
     FieldType::double().with_decimals(digits.saturating_add(increment).min(NOT_FIXED_DECIMALS))

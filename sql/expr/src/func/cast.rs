@@ -282,7 +282,7 @@ fn collation(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     Ok(Datum::from(collation_of(scope).name()))
 }
 
-/// Appends the result as a second argument, because the optimizer may replace the first one.
+/// Appends the result as a second argument, because the optimizer may replace the first argument.
 fn resolve_coercibility(_: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<Expr>) -> Result<Expr> {
     args.push(Expr::int(super::coercion::derivation(&args[0]).coercibility as i64));
     Ok(entry.call(args, FieldType::bigint(), Collation::Binary))

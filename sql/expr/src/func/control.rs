@@ -122,7 +122,7 @@ pub fn guarded(guard: Expr, value: Expr) -> Expr {
     ENTRIES[0].call(vec![guard, value], field_type, collation)
 }
 
-/// Builds a CASE that returns the result at the one-based `position`, or `otherwise` if that is 0.
+/// Builds a CASE that returns the result at the one-based `position`, or `otherwise` if the position is 0.
 ///
 /// # Errors
 ///

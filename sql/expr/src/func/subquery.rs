@@ -2,7 +2,7 @@
 //!
 //! `slot` identifies one of the statement's subquery plans or stored functions. Running a plan is asynchronous, so the ordinary
 //! evaluator cannot evaluate such a call. The executor uses an
-//! [`Evaluation`](crate::expr::resumable::Evaluation), which suspends when it reaches one.
+//! [`Evaluation`](crate::expr::resumable::Evaluation), which suspends when it reaches the call.
 
 use rutile_error::{Error, Result};
 use rutile_types::{Datum, FieldType};

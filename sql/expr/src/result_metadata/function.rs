@@ -17,7 +17,7 @@ const LONG_TEXT_CHARS: u32 = 16_777_216;
 const INT_CHARS_MAX: u32 = 11;
 /// Number of digits that SUM adds to the precision of its argument.
 const SUM_EXTRA_DIGITS: u32 = 22;
-/// Display width of a DOUBLE with a fixed number of decimals, not counting those.
+/// Display width of a DOUBLE with a fixed number of decimals, not counting the decimals.
 const FIXED_DOUBLE_CHARS: u32 = 17;
 /// Length of the result of date arithmetic on a string.
 const DATETIME_TEXT_CHARS: u32 = 29;
@@ -297,7 +297,7 @@ fn string_preserves_not_null_unless_strict(name: &str) -> bool {
     FUNCTIONS.contains(&name)
 }
 
-/// Returns the display width of an integer function, or `None` to use that of the type.
+/// Returns the display width of an integer function, or `None` to use the width of its type.
 fn int_chars(call: &Call) -> Option<u32> {
     Some(match call.func.name {
         "length"
@@ -357,7 +357,7 @@ fn literal_length(expr: &Expr) -> Option<u32> {
     literal_int(expr).map(|number| u32::try_from(number.max(0)).unwrap_or(LENGTH_UNSPECIFIED))
 }
 
-/// Returns the maximum length of a string result in characters, or `None` to use that of the type.
+/// Returns the maximum length of a string result in characters, or `None` to use the length of its type.
 fn string_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
     let collation = call.field_type.collation;
     let chars = |index: usize| args.get(index).map_or(0, |arg| text_chars(arg, collation));

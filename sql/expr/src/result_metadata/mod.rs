@@ -326,7 +326,8 @@ fn with_precision(ty: FieldType, digits: u32) -> FieldType {
     ty.with_flen(digits + sign)
 }
 
-/// Gives a BIGINT or DOUBLE of unknown width the width of a computed one.
+/// Gives a FLOAT, a DOUBLE, or a BIGINT of default width the display width that MySQL reports for computed
+/// values.
 fn with_default_width(ty: FieldType) -> FieldType {
     match ty.tp {
         MysqlType::LongLong if ty.flen == FieldType::bigint().flen => ty.with_flen(BIGINT_CHARS),

@@ -23,7 +23,7 @@ use super::{AggregateCall, ResolvedAggregate};
 use crate::error::to_datafusion;
 
 /// Resolves GROUP_CONCAT. The first resolved argument is the concatenated string, and the sort keys follow. With
-/// DISTINCT, the last one is a key that is equal for duplicates.
+/// DISTINCT, the last argument is a key that is equal for duplicates.
 ///
 /// # Errors
 ///

@@ -182,8 +182,8 @@ impl Grouping {
         !self.keys.is_empty()
     }
 
-    /// Returns the columns to which the caller must convert the input rows, if any. A grouping with DISTINCT calls has them,
-    /// and has only the complete phase.
+    /// Returns the columns to which the caller must convert the input rows, if any. A grouping with DISTINCT
+    /// calls always has such columns, and supports only the complete phase.
     #[must_use]
     pub fn computed_input(&self) -> Option<&Arc<ComputedInput>> {
         self.computed_input.as_ref()

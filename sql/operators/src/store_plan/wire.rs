@@ -289,7 +289,8 @@ pub fn encode_warnings(warnings: &Warnings) -> (Vec<copr::Warning>, u64) {
     (stored.collect(), warnings.count())
 }
 
-/// Adds the warnings returned by a store. `count` includes those that it did not store.
+/// Adds the warnings returned by a store. `count` includes the warnings whose messages the store did not
+/// keep.
 pub fn add_warnings(warnings: &Warnings, from_store: Vec<copr::Warning>, count: u64) {
     let mut remaining = count;
     for warning in from_store {

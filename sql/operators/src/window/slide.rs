@@ -14,8 +14,8 @@ pub struct WindowFold<S, Lift, Combine> {
 }
 
 impl<S: Copy, Lift: Fn(usize) -> S, Combine: Fn(S, S) -> S> WindowFold<S, Lift, Combine> {
-    /// Emits the aggregate of each frame and returns the last one. `carried` is the aggregate of earlier rows
-    /// that precede row 0 in the frames starting there.
+    /// Emits the aggregate of each frame and returns the aggregate of the last frame. `carried` is the
+    /// aggregate of earlier rows that precede row 0 in the frames starting there.
     ///
     /// The rows of the frame are split at `middle`. Entering rows are combined into `back`. `front` holds the
     /// suffix aggregates from each earlier row up to `middle`, so a leaving row pops one entry.

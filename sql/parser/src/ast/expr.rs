@@ -10,7 +10,7 @@ use super::{DataType, Ident, JsonValue, Query, Window, quote_name};
 pub enum Literal {
     Null,
     Bool(bool),
-    /// Digits that fit 64 bits; longer ones are `Decimal`.
+    /// An integer that fits in 64 bits. A larger integer is a `Decimal`.
     Int(u64),
     /// Digits with a point, or too many digits for 64 bits, as written.
     Decimal(String),

@@ -90,7 +90,7 @@ pub enum ObjectReference {
         name: ObjectName,
         may_write: bool,
     },
-    /// A table `AS OF TIMESTAMP`, which need not be the one that has its name now.
+    /// A table `AS OF TIMESTAMP`, which may differ from the table that has this name now.
     PastTable,
     Routine(ProgramKind, ObjectName),
 }

@@ -20,7 +20,7 @@ use crate::options::ParseOptions;
 /// Maximum depth of a syntax tree; deeper statements fail with error 1436. An operator chain is left-deep, so
 /// its depth equals its length, except for AND and OR, which are balanced.
 pub(crate) const DEPTH_MAX: usize = 2500;
-/// A thread with a small stack continues on a new one when less than this remains.
+/// A thread with a small stack continues on a new stack when fewer than this many bytes remain.
 const RED_ZONE_BYTES: usize = 512 << 10;
 /// Maximum length of a join chain.
 pub(crate) const JOINS_MAX: usize = 500;
@@ -201,7 +201,8 @@ impl<'a> Parser<'a> {
         self.text(start.min(self.prev_end)..self.prev_end)
     }
 
-    /// Returns the [consumed text](crate::consumed) between two bounds of tokens, up to the current one.
+    /// Returns the [consumed text](crate::consumed) between two token boundaries. The span must not extend
+    /// past the current token.
     pub fn text(&self, span: Range<usize>) -> String {
         String::from_utf8_lossy(&without_markup(self.src, span, &self.markup)).into_owned()
     }

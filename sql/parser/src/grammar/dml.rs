@@ -83,7 +83,8 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Parses the rows of VALUES. Each is sized like the one before, because spare capacity counts against the memory quota.
+    /// Parses the rows of VALUES. Each row is allocated with the length of the previous row, because spare
+    /// capacity counts against the memory quota.
     fn value_rows(&mut self) -> Result<Vec<Vec<Expr>>> {
         let mut width = 0;
         self.comma_list(|parser| {

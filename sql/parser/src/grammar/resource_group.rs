@@ -99,7 +99,8 @@ impl Parser<'_> {
         Ok(options)
     }
 
-    /// Parses the value of an option. Returns `None` for one that describes what every group does.
+    /// Parses the value of an option. Returns `None` for an option that only restates the behavior of every
+    /// group.
     fn resource_group_option(&mut self, word: &str) -> Result<Option<GroupOption>> {
         Ok(Some(match word {
             "TYPE" => GroupOption::System(

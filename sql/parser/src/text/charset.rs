@@ -88,7 +88,8 @@ impl Converter {
         self.decode_token(kind, &convertible).unwrap_or(binary)
     }
 
-    /// Returns the replacement for a name that cannot be converted: its bytes, if those are one token too.
+    /// Returns the replacement for a name that cannot be converted: its original bytes if they still form one
+    /// token, and otherwise a quoted invalid byte.
     fn invalid_name(&self, kind: Tok, text: &[u8]) -> Vec<u8> {
         if self.is_token(kind, text) { text.to_vec() } else { vec![b'`', INVALID_BYTE, b'`'] }
     }

@@ -1,7 +1,8 @@
 //! The token editor, which changes parts of a statement and keeps the rest as it was written.
 //!
-//! The statement need not parse. Positions are indexes of tokens, and those past the end read as [`Tok::Eof`]. Reads see the
-//! tokens as they were before the edits. Comments stay, including the markers of version comments.
+//! The statement need not parse. Positions are indexes of tokens, and positions past the end read as
+//! [`Tok::Eof`]. Reads see the tokens as they were before the edits. Comments stay, including the markers of
+//! version comments.
 //!
 //! **Invariant:** an edit changes no other token. Where new text would merge with its neighbour into one token or into the
 //! start of a comment, a space separates them.
@@ -178,7 +179,8 @@ impl TokenEditor {
         }
     }
 
-    /// Returns the position after a token, or after its closing parenthesis if it is an opening one.
+    /// Returns the position after a token. For an opening parenthesis, returns the position after the
+    /// matching closing parenthesis.
     pub fn after(&self, at: usize) -> usize {
         let mut depth = 0;
         for next in at..self.end() {

@@ -37,7 +37,8 @@ impl BoxTree {
         self.boxes[id]
     }
 
-    /// Visits the rectangles that `accept` accepts. It must also accept any rectangle that contains one of them.
+    /// Visits the rectangles that `accept` accepts. If `accept` accepts a rectangle, it must also accept
+    /// every rectangle that contains it.
     pub fn search(&self, accept: impl Fn(&Rect) -> bool, mut visit: impl FnMut(usize)) {
         let mut scan = |ids: &mut dyn ExactSizeIterator<Item = usize>| {
             checkpoint(ids.len());

@@ -130,7 +130,8 @@ fn simplify_shape(shape: &Shape, max_distance: f64) -> Option<Shape> {
     })
 }
 
-/// Runs the Douglas-Peucker algorithm. Unlike that of the `geo` crate, this one does not recurse and is cancellable.
+/// Runs the Douglas-Peucker algorithm. Unlike the `geo` crate's implementation, this function does not
+/// recurse and is cancellable.
 pub(super) fn simplify_line(points: &[Coord], max_distance: f64) -> Vec<Coord> {
     let mut kept = vec![points[0]];
     let mut start = 0;
@@ -156,8 +157,9 @@ pub(super) fn simplify_line(points: &[Coord], max_distance: f64) -> Vec<Coord> {
     kept
 }
 
-/// Simplifies a ring. The algorithm keeps the start, so the ring is first rotated to a corner: the vertex farthest
-/// from a given one. As in MySQL, up to four corners are tried until the result keeps its orientation.
+/// Simplifies a ring. The algorithm keeps the start, so the ring is first rotated to a corner: the vertex
+/// farthest from a given vertex. As in MySQL, up to four corners are tried until the result keeps its
+/// orientation.
 fn simplify_ring(ring: &LineString, max_distance: f64) -> Option<LineString> {
     let points = &ring.0;
     let mut index = 0;

@@ -183,7 +183,7 @@ impl Operand {
         Self { surface, parts, edges, boxes: BoxTree::new(boxes), extent, line_ends, rings_around_north_pole }
     }
 
-    /// Returns the edges, in their order, except some of those that are entirely outside another shape.
+    /// Returns the edges whose bounding boxes intersect the extent of `other`, in their original order.
     pub fn edges_near(&self, other: &Self) -> Vec<Edge> {
         let mut ids = Vec::new();
         self.boxes

@@ -133,7 +133,8 @@ impl Spheroid {
 
     /// Returns the angle in radians by which a point is to the left of the geodesic through an edge.
     pub fn offset(self, edge: Line, point: Coord) -> f64 {
-        // The approximation depends on the end that it starts from, so both directions start from the same one.
+        // The approximation depends on the end that it starts from, so both directions start from the same
+        // end.
         if (edge.start.x, edge.start.y) > (edge.end.x, edge.end.y) {
             return -self.offset(Line::new(edge.end, edge.start), point);
         }

@@ -24,7 +24,7 @@ pub fn encode(point: Coord, max_length: i64) -> Result<String> {
     ] {
         valid.then_some(()).ok_or(Error::OutOfRange(name))?;
     }
-    // The value and the bounds of each coordinate. The next bit belongs to the first one.
+    // The value and the bounds of each coordinate. The next bit belongs to the first coordinate.
     let mut axes = [(point.x, -180.0, 180.0), (point.y, -90.0, 90.0)];
     let mut hash = String::new();
     for _ in 0..max_length {

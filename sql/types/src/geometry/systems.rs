@@ -53,7 +53,7 @@ pub struct SpatialSystems {
 }
 
 impl SpatialSystems {
-    /// Returns whether the set equals the predefined one, which is all that a store knows.
+    /// Returns whether the set has exactly the predefined systems. A store knows only these systems.
     #[must_use]
     pub fn is_predefined(&self) -> bool {
         self.overrides.is_none()

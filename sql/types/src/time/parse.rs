@@ -52,7 +52,7 @@ pub struct DeprecatedDelimiter {
     pub sign: char,
     /// 0-based position in the string.
     pub position: usize,
-    /// The standard delimiter, or `None` if this one is superfluous.
+    /// The standard delimiter, or `None` if the deprecated delimiter is superfluous.
     pub standard: Option<char>,
 }
 

@@ -42,7 +42,7 @@ enum Day {
 }
 
 impl PosixRule {
-    /// Parses a rule. One with daylight saving time must say when that starts and ends.
+    /// Parses a rule. A rule with daylight saving time must say when daylight saving time starts and ends.
     pub fn parse(text: &str) -> Option<PosixRule> {
         let mut parts = text.split(',');
         let offsets = after_abbreviation(parts.next()?)?;

@@ -29,8 +29,8 @@ pub struct SystemZone(pub(super) Rules);
 impl SystemZone {
     pub const UTC: SystemZone = SystemZone(Rules::Fixed(0));
 
-    /// Returns the zone of this process: that of `TZ`, or otherwise the machine's. Statements must use the cluster's zone
-    /// instead.
+    /// Returns the zone of this process: the zone in the `TZ` environment variable, or otherwise the
+    /// machine's zone. Statements must use the cluster's zone instead.
     #[must_use]
     pub fn of_process() -> SystemZone {
         OF_PROCESS.clone()

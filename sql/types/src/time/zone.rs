@@ -154,8 +154,11 @@ impl TimeZone {
         &self.name
     }
 
-    /// Returns the name for a store or a job. A process of release 0.5 takes `SYSTEM` for its own zone, so that is replaced,
-    /// unless it is a POSIX rule, which such a process cannot parse.
+    /// Returns the name under which the zone is sent to a store or recorded in a job.
+    ///
+    /// Release 0.5 reads `SYSTEM` as the zone of its own process, so `SYSTEM` is replaced by the zone that it
+    /// stands for, such as `Europe/Berlin`. A POSIX rule is still sent as `SYSTEM`, because release 0.5
+    /// cannot parse such a rule.
     #[must_use]
     pub fn portable_name(&self) -> String {
         match &self.rules {

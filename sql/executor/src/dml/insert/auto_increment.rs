@@ -188,8 +188,8 @@ impl<'a> IdGenerator<'a> {
         }
     }
 
-    /// Exchanges a row's generated value `id` for a smaller one that an earlier row has released, and returns
-    /// that. Returns `None` if there is none.
+    /// Exchanges a row's generated value `id` for a smaller value that an earlier row has released, and
+    /// returns the smaller value. Returns `None` if no such value has been released.
     ///
     /// # Errors
     ///

@@ -2,8 +2,8 @@
 //! streaming fashion if no function looks ahead.
 //!
 //! A partition's rows are buffered until its results can be computed, and spill to disk if they are large.
-//! The values that the functions read stay in memory. Only those are concatenated; the rows pass through in
-//! their original batches.
+//! The values that the functions read stay in memory. Only these values are concatenated; the rows pass
+//! through in their original batches.
 
 use std::sync::Arc;
 
@@ -286,7 +286,7 @@ impl BufferedRows {
         self.rows.as_ref().map_or(0, RecordBatch::get_array_memory_size)
     }
 
-    /// Returns the memory in use. Values that are plain columns share the rows' buffers while those are in
+    /// Returns the memory in use. Values that are plain columns share the rows' buffers while the rows are in
     /// memory.
     fn bytes(&self, exprs: &[Expr]) -> usize {
         let has_own_buffer =

@@ -3,7 +3,8 @@
 //!
 //! As in MySQL, a step runs until it has caught up with its own rows before the next step starts. That
 //! determines the row order, and so which rows a LIMIT returns. All rows are buffered until the recursion
-//! ends, so an endless recursion fails before returning any result. Those that every step has processed may spill to disk.
+//! ends, so an endless recursion fails before returning any result. The rows that every step has processed
+//! may spill to disk.
 
 use std::sync::Arc;
 
@@ -144,7 +145,7 @@ impl RecursionRows {
         array::from_arrays(&self.schema.arrow(), columns.collect::<Result<_>>()?, batch.num_rows())
     }
 
-    /// Moves the first `count` recent batches to the processed ones. They are merged into one if they are small.
+    /// Moves the first `count` recent batches to `processed`. Small batches are merged into one batch.
     fn compact(&mut self, count: usize) -> Result<()> {
         let batches: Vec<RecordBatch> = self.recent.drain(..count).collect();
         let bytes: usize = batches.iter().map(RecordBatch::get_array_memory_size).sum();

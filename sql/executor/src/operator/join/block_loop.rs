@@ -1,7 +1,7 @@
 //! Block nested loop join, for a left side that exceeds the statement's memory.
 //!
-//! Both sides are buffered. Each block of the outer side is then joined with the whole inner side. The outer side is the
-//! preserved one, so whether a row has a match is known at the end of its block.
+//! Both sides are buffered. Each block of the outer side is then joined with the whole inner side. The outer
+//! side is the preserved side, so whether a row has a match is known at the end of its block.
 //!
 //! DataFusion's own fallback is not used: it executes the left input twice, and loses the unmatched rows of a right join
 //! if the last left batch is the one that fills the memory.

@@ -27,7 +27,8 @@ const FIRST_OUTER_ROWS: usize = 1024;
 const FIRST_LOCKING_OUTER_ROWS: usize = 64;
 /// Factor by which a join that discards rows reads more outer rows at first than it is estimated to need.
 const OUTER_ROWS_MARGIN: f64 = 1.25;
-/// Maximum number of outer rows that such a join reads at first for each row that is wanted from it.
+/// Maximum number of outer rows that a join that discards rows reads at first for each result row that is
+/// wanted.
 const OUTER_ROWS_PER_WANTED_MAX: f64 = 4.0;
 
 pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
@@ -92,8 +93,10 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     Ok(chunks.map(move |chunk| lookups.join(chunk?)).try_flatten().boxed())
 }
 
-/// Returns the number of outer rows that will probably yield `wanted` rows, if one in `ratio` is estimated to. A batch
-/// that falls short is followed by one of four times its size. A single row is always tried alone.
+/// Returns the number of outer rows that will probably yield `wanted` rows, if `ratio` outer rows are
+/// estimated to yield one result row. For example, 10 wanted rows at a ratio of 2 give 10 × 2 × 1.25 = 25
+/// outer rows. If a batch yields too few rows, the next batch is four times as large. If only one row is
+/// wanted, one outer row is tried first.
 fn outer_rows_for(wanted: usize, ratio: f64) -> usize {
     if wanted > 1 && ratio > 1.01 {
         (wanted as f64 * (ratio * OUTER_ROWS_MARGIN).min(OUTER_ROWS_PER_WANTED_MAX)).ceil() as usize
@@ -264,7 +267,8 @@ struct Lookups {
 }
 
 impl Lookups {
-    /// Joins a batch of outer rows. The inner rows of a single one are streamed, so that they can end early.
+    /// Joins a batch of outer rows. If the batch has a single row, its inner rows are streamed, so that
+    /// reading them can stop early.
     fn join(&mut self, chunk: RecordBatch) -> Result<RowStream> {
         let ctx = &self.ctx;
         let matcher = Arc::clone(&self.matcher);

@@ -2,8 +2,8 @@
 //! batch by the width of its rows.
 //!
 //! One side is held in memory as a [`Table`], and batches of the other side probe it. The result has the order of
-//! a nested loop: that of the probe rows, and for each of them that of the table's rows. If the table's side
-//! is the preserved one, the rows that depend on all probe rows come last.
+//! a nested loop: the probe rows in their order, each with its matches in the order of the table. If the
+//! table's side is preserved, the rows that depend on all probe rows come last.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -40,9 +40,9 @@ const END: u32 = u32::MAX;
 
 /// The conditions and output of a join.
 pub(super) struct Matcher {
-    /// The join kind, with the probe side as the preserved one: inner, left, semi, anti or mark.
+    /// The join kind, with the probe side as the preserved side: inner, left, semi, anti or mark.
     kind: JoinKind,
-    /// The join kind if the table's side is the preserved one instead. `kind` is then inner.
+    /// The join kind if the table's side is preserved instead. `kind` is then inner.
     table_kind: Option<JoinKind>,
     probes_with_left: bool,
     probe_keys: Vec<Expr>,
@@ -85,7 +85,7 @@ pub(super) struct Table {
     /// The first row of each bucket. The length is a power of two.
     heads: Vec<u32>,
     next: Vec<u32>,
-    /// Whether each row has had a match. Empty unless the table's side is the preserved one.
+    /// Whether each row has had a match. Empty unless the table's side is preserved.
     matched: Mutex<Vec<bool>>,
     _memory: Reservation,
 }
@@ -158,7 +158,7 @@ impl Matcher {
         let mut batches = Vec::new();
         let mut counter = RecordBatchMemoryCounter::new();
         while let Some(batch) = rows.try_next().await? {
-            // The reader holds the memory of one batch, and the table that of all.
+            // The reader is charged for its latest batch, so only the previous batch is charged here.
             if let Some(previous) = batches.last() {
                 memory.grow(counter.count_batch(previous))?;
             }
@@ -299,7 +299,7 @@ impl PairFilter {
     }
 }
 
-/// Pairs of a probe row and a table row, ordered by the former.
+/// Pairs of a probe row and a table row, ordered by the probe row.
 type Pairs = Vec<(u32, u32)>;
 
 /// The join of one batch with a table, which considers a bounded number of pairs for each output batch.

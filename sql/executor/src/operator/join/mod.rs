@@ -1,6 +1,7 @@
 //! Join operators: hash join and merge join for equi-joins, and otherwise a nested loop join over one side
 //! held in memory, whole or in blocks. Small inputs are joined by the `matcher`, and large ones by DataFusion's operators.
-//! Those have a fixed number of rows per batch, so the matcher also joins large inputs whose rows can be very wide.
+//! DataFusion's operators have a fixed number of rows per batch, so the matcher also joins large inputs whose
+//! rows can be very wide.
 
 pub mod apply;
 mod block_loop;

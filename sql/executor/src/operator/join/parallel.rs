@@ -1,8 +1,8 @@
 //! The hash join with [parallel jobs](crate::operator::parallel). Each morsel of the probe side is a partition of its own for
 //! DataFusion's operator, and all of them share one hash table.
 //!
-//! That operator has to know its partitions in advance to tell which build rows have no match. If the build side is the
-//! preserved one, the jobs therefore run an inner join and mark the build rows that it finds.
+//! That operator has to know its partitions in advance to tell which build rows have no match. If the build
+//! side is preserved, the jobs therefore run an inner join and mark the build rows that it finds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -89,7 +89,8 @@ fn with_row_numbers(rows: &RecordBatch) -> Result<RecordBatch> {
 }
 
 /// Cuts probe batches into slices that take a few milliseconds each. The operator cannot yield while it goes through pairs of
-/// rows without returning them, and a row can have any number of those. On all cores, that would stall the server.
+/// rows without returning them, and a row can have any number of such pairs. If every core were busy with
+/// such rows, the server would stall.
 fn in_timed_slices(mut rows: RowStream) -> RowStream {
     let mut unread: Option<RecordBatch> = None;
     let mut previous: Option<(usize, Instant)> = None;

@@ -31,8 +31,8 @@ use crate::operator::{ExecContext, RowStream, aggregate, limit};
 /// Number of rows in a region's first page if the query has a limit.
 const FIRST_PAGE_ROWS: u64 = 256;
 
-/// A scan of at most this many estimated rows returns them in key order, as MySQL does, even if the plan does not need that.
-/// In a longer one, the regions would have to wait for each other.
+/// A scan of at most this many estimated rows returns them in key order, as MySQL does, even if the plan
+/// needs no order. In a longer scan, the regions would have to wait for each other.
 const ORDERED_ROWS_MAX: f64 = 100_000.0;
 
 /// A chain that is expected to stop within this many scanned rows runs locally, however long its range is.

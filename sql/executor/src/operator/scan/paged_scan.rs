@@ -102,7 +102,8 @@ impl PagedScan {
         self.sources.iter().all(|source| source.unread_ranges().is_some_and(VecDeque::is_empty))
     }
 
-    /// Returns the unread ranges in ascending order, if they are those of one partition and nothing is buffered.
+    /// Returns the unread ranges in ascending order, if they all belong to one partition and nothing is
+    /// buffered.
     pub(super) fn unread_ranges(&self) -> Option<Vec<KeyRange>> {
         let source = self.sources.front().filter(|_| self.sources.len() == 1)?;
         let mut ranges: Vec<KeyRange> = source.unread_ranges()?.iter().cloned().collect();

@@ -31,7 +31,7 @@ use crate::operator::{ExecContext, RowStream};
 /// released if it fails the filter needs the locking reader.
 pub(crate) fn is_direct(get: &PointGet, ctx: &ExecContext) -> bool {
     let txn = &ctx.statement.txn;
-    // MySQL reads such a row of a query while it optimizes, and never releases it.
+    // In a query, MySQL reads the row of a point get while it optimizes, and never releases the row's lock.
     get.filter.is_empty() || !ctx.properties.writes || txn.locks_gaps() || txn.is_first_attempt()
 }
 
@@ -236,7 +236,8 @@ impl<'c> Guess<'c> {
         Some(Guess { txn, keys, values, handle, row })
     }
 
-    /// Requests the locks of the get together with those that follow if the guess is right.
+    /// Requests the locks of the get together with `following`, the locks that the statement will need next
+    /// if the guess is right.
     ///
     /// # Errors
     ///
@@ -285,7 +286,7 @@ async fn find_handle(
     ctx: &ExecContext,
 ) -> Result<Option<(Handle, Option<Bytes>)>> {
     let Some(key) = unique_key(table, index, values)? else { return Ok(None) };
-    // UPDATE and DELETE predict these locks together with those of their writes.
+    // UPDATE and DELETE predict these locks together with the locks of their writes.
     if let ReadMode::Locked(txn, options) = mode
         && !ctx.properties.writes
         && ctx.statement.allows(FastPath::PredictedLocks)

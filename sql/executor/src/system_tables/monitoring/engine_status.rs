@@ -28,7 +28,8 @@ fn time(ms: u64, ctx: &StatementContext) -> String {
     format::to_text(&datetime_from_ms(ms as i64, ctx), &FieldType::datetime(0))
 }
 
-/// Returns the sessions of some transactions. It asks the other servers only if they are not all on this one.
+/// Returns the sessions of some transactions. It asks the other servers only if this server does not have all
+/// of the sessions.
 async fn sessions_of(transactions: Vec<u64>, ctx: &StatementContext) -> Vec<SessionInfo> {
     let Some(peers) = ctx.catalog.as_ref().map(|catalog| catalog.peers()) else { return Vec::new() };
     let count = transactions.len();

@@ -105,8 +105,8 @@ fn decimal_type(exprs: &[&Expr]) -> FieldType {
     FieldType::wide_decimal(max_int_digits, scale)
 }
 
-/// Returns true if no DECIMAL type can hold both operands and one of them is constant. Each then keeps its
-/// own scale.
+/// Returns true if no DECIMAL type can hold both operands, and at least one operand is constant. Each operand
+/// then keeps its own scale.
 fn exceeds_decimal_precision(a: &Expr, b: &Expr) -> bool {
     let scale = |e: &Expr| u32::from(e.field_type().decimal_scale());
     let int_digits = |e: &Expr| coercion::precision_of(e).saturating_sub(scale(e));
@@ -388,7 +388,7 @@ fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
         && field_type.family() != to.family();
     let is_embedded = is_column(other) || (field_type.is_string() && !other.is_constant());
     let Some(value) = ctx.params.get(*index).filter(|_| is_other_type && is_embedded) else { return expr };
-    // Even if this value is not a plain number, that of the next execution may be.
+    // Even if this value is not a plain number, the parameter's value in the next execution may be a number.
     ctx.state.mark_execution_dependent();
     match exact_number(value) {
         Some(_) if is_column(other) => Expr::literal(value.clone(), field_type.clone()),

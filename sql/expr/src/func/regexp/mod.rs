@@ -154,7 +154,8 @@ fn instr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
             return Err(Error::WrongArguments { to: function });
         }
     };
-    // Unlike the other REGEXP functions, this one treats the start position as the beginning of the string.
+    // Unlike the other REGEXP functions, REGEXP_INSTR treats the start position as the beginning of the
+    // string.
     let hit = nth_match(&regex, &subject[from..], 0, occurrence(args.get(3)))?;
     let byte_offset = hit.map(|matched| from + if after { matched.span.1 } else { matched.span.0 });
     Ok(Datum::Int(byte_offset.map_or(0, |at| subject[..at].chars().count() as i64 + 1)))

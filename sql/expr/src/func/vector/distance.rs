@@ -47,7 +47,7 @@ pub(in crate::func) const ENTRIES: &[FunctionEntry] = &[
 pub(in crate::func) static VECTOR_ARGUMENT: ScalarFunction =
     ScalarFunction::strict("vec_argument", from_string);
 
-/// Returns whether a lowercase name is that of a function of two vectors, or an alias of one.
+/// Returns whether a lowercase name belongs to a function of two vectors. Aliases count.
 #[must_use]
 pub fn is_distance(name: &str) -> bool {
     let is_binary = |entry: &FunctionEntry| {
@@ -73,7 +73,8 @@ fn resolve(_: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> R
     Ok(entry.call(args, ty, Collation::Binary))
 }
 
-/// Rejects a call of VEC_DISTANCE. The binder replaces those that have an indexed column as an argument.
+/// Rejects a call of VEC_DISTANCE. The binder has already replaced the calls that have an indexed column as
+/// an argument.
 fn resolve_without_index(_: &EvalContext, _: &'static FunctionEntry, _: Vec<Expr>) -> Result<Expr> {
     Err(Error::VectorIndexNotFound)
 }

@@ -291,7 +291,7 @@ impl Parser<'_> {
         self.expect_kw("END")
     }
 
-    /// Parses the rest of a DECLARE statement. `handlers` are those of its block.
+    /// Parses the rest of a DECLARE statement. `handlers` are the handlers of its block.
     fn declaration(&mut self, handlers: &mut Vec<Handler>) -> Result<DeclarationKind> {
         if let Some(action) = self.eat_any(&["CONTINUE", "EXIT"]) {
             self.expect_kws(&["HANDLER", "FOR"])?;

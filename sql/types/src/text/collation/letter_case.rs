@@ -71,7 +71,7 @@ static MAPPINGS: [[OnceLock<Mapping>; 2]; Collation::ALL.len()] =
     [const { [const { OnceLock::new() }; 2] }; Collation::ALL.len()];
 
 impl Mapping {
-    /// Reads a mapping. That of `binary` is empty.
+    /// Reads the mapping of a collation. The mapping of `binary` is empty.
     fn load(collation: Collation, case: LetterCase) -> Mapping {
         let runs = include_str!("letter_case.txt").split("\n\n").find_map(|table| {
             let mut lines = table.lines();

@@ -283,7 +283,8 @@ impl WeightTable {
         matches!(self, WeightTable::Latin1Bytes | WeightTable::AsciiUpper) || self.latin1().is_some()
     }
 
-    /// Returns the primary weights of common characters, with 0 for those that have none or several.
+    /// Returns the primary weights of common characters, with 0 for a character that has no primary weight or
+    /// several.
     fn common(self) -> Option<&'static [u16; COMMON_CODES]> {
         match self {
             WeightTable::Uca900Ai => Some(&uca900().common),

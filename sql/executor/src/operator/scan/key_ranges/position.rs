@@ -19,7 +19,7 @@ pub(super) enum ValuePosition {
     AboveAll,
 }
 
-/// Locates a value among those of type `ty`. The optimizer passes only comparable type families.
+/// Locates a value among the values of type `ty`. The optimizer passes only comparable type families.
 pub(super) fn locate_value(value: Datum, ty: &FieldType) -> ValuePosition {
     match (ty.family(), value) {
         (_, Datum::Null) => ValuePosition::Null,

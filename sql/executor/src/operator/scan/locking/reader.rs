@@ -565,7 +565,8 @@ impl LockingReader {
     }
 
     /// Locks and reads the rows of the page's index entries. The page ends before a row that would have to wait.
-    /// If that is the first one, the reader waits for it, but not while it holds the entries after it.
+    /// If the first row of the page is locked, the reader releases the later entries and then waits for that
+    /// row.
     async fn lock_rows(&mut self, txn: &Transaction) -> Result<()> {
         let needs_rows = self.page.index.is_some() && (self.covering.is_none() || self.clause.exclusive);
         if !needs_rows && self.seen.is_none() {
@@ -672,7 +673,7 @@ impl LockingReader {
     }
 
     /// Ends the page with the last row that is needed, or with a row that must be waited for first. Returns
-    /// true in the latter case.
+    /// true if the page ends with a row that must be waited for.
     async fn cut_page(&mut self, txn: &Transaction, needed: usize) -> Result<bool> {
         let Page { entries, matches, .. } = &self.page;
         let unlocked = matches.iter().take(needed).copied().find(|position| entries[*position].skipped);
