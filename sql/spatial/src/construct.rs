@@ -78,9 +78,8 @@ pub fn collect(shapes: Vec<Shape>) -> Result<Shape> {
 /// Returns [`Error::WrongArguments`] unless both shapes are points, and
 /// [`Error::NotImplementedForGeographic`] in a geographic system, as MySQL does.
 pub fn make_envelope(first: &Shape, second: &Shape, srs: &Srs) -> Result<Shape> {
-    let (Shape::Point(first), Shape::Point(second)) = (first, second) else {
-        return Err(Error::WrongArguments);
-    };
+    let Shape::Point(first) = first else { return Err(Error::WrongArguments) };
+    let Shape::Point(second) = second else { return Err(Error::WrongArguments) };
     if srs.geographic().is_some() {
         return Err(Error::NotImplementedForGeographic("POINT, POINT".to_owned()));
     }

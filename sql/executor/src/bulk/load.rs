@@ -105,8 +105,8 @@ pub struct StagedRows {
 
 impl StagedRows {
     fn new(table: &Arc<TableInfo>, eval: &Arc<EvalContext>, snapshot: Snapshot) -> StagedRows {
-        let (table, eval, remaining) = (Arc::clone(table), Arc::clone(eval), table.physical_ids());
-        StagedRows { table, eval, snapshot, remaining, scanner: None }
+        let remaining = table.physical_ids();
+        StagedRows { table: Arc::clone(table), eval: Arc::clone(eval), snapshot, remaining, scanner: None }
     }
 
     /// Returns the next page of rows, or an empty vector at the end.

@@ -142,9 +142,8 @@ impl<'a> TableWriter<'a> {
 
     /// Returns the physical table of a row: its partition, or the table itself.
     pub(crate) fn physical(&self, row: &[Datum]) -> Result<&'a TableInfo> {
-        let (Some(router), Some(partitioning)) = (self.router, &self.table.partitioning) else {
-            return Ok(self.table);
-        };
+        let Some(router) = self.router else { return Ok(self.table) };
+        let Some(partitioning) = &self.table.partitioning else { return Ok(self.table) };
         let position = router.locate(row)?;
         if self.named_partitions.is_some_and(|named| !named.contains(&position)) {
             return Err(Error::RowOutsidePartitions);

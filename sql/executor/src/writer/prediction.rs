@@ -41,9 +41,8 @@ impl TableWriter<'_> {
             }
             let old_key = entry_keys(table, info, old, old_handle)?.next();
             let new_key = entry_keys(table, info, new, new_handle)?.next();
-            let (Some((old_key, _)), Some((new_key, is_distinct))) = (old_key, new_key) else {
-                return Ok(locks);
-            };
+            let Some((old_key, _)) = old_key else { return Ok(locks) };
+            let Some((new_key, is_distinct)) = new_key else { return Ok(locks) };
             if old_key != new_key {
                 locks.push((old_key, KeyLock::Blind));
                 locks.push((new_key, if is_distinct { KeyLock::Insert } else { KeyLock::Blind }));

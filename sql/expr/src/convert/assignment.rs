@@ -164,7 +164,8 @@ fn exact_number(
     target: &AssignTarget<'_>,
     kind: &'static str,
 ) -> Result<Decimal> {
-    if let (Datum::Bytes(bytes), false) = (value, is_text(value, from))
+    if let Datum::Bytes(bytes) = value
+        && !is_text(value, from)
         && !bits_from_bytes(bytes).1
     {
         return Ok(Decimal::max(65, 0));

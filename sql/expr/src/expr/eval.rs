@@ -223,7 +223,8 @@ impl Expr {
         ctx: &EvalContext,
         input: &EvalInput<'b>,
     ) -> Result<Option<(&'b DictColumn, ArrayRef)>> {
-        let (Expr::Call(call), EvalInput::Batch(batch)) = (self, *input) else { return Ok(None) };
+        let Expr::Call(call) = self else { return Ok(None) };
+        let EvalInput::Batch(batch) = *input else { return Ok(None) };
         let Some(dict) = call.args.first().and_then(|arg| dictionary::column(arg, batch)) else {
             return Ok(None);
         };

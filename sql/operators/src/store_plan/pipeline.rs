@@ -66,7 +66,8 @@ fn apply_step(
             (rows.map(move |rows| batch::filter(rows?, &predicates, &ctx)).boxed(), schema)
         }
         StoreStep::Project(exprs) => {
-            let (exprs, output) = (exprs.clone(), project_schema(exprs));
+            let output = project_schema(exprs);
+            let exprs = exprs.clone();
             let schema = Arc::clone(&output);
             (rows.map(move |rows| batch::project(&rows?, &exprs, &schema, &ctx)).boxed(), output)
         }

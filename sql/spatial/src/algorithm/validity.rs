@@ -33,9 +33,8 @@ fn are_polygons_valid(operand: &Operand) -> bool {
         let is_same_polygon = |other| matches!(other, Owner::Ring { polygon: other, .. } if other == polygon);
         let contacts = operand.contacts(line);
         for &(other_id, contact) in contacts.iter().filter(|&&(other_id, _)| other_id != id) {
-            let (Contact::Touch(point), other) = (contact, operand.edges[other_id].owner) else {
-                return false;
-            };
+            let Contact::Touch(point) = contact else { return false };
+            let other = operand.edges[other_id].owner;
             let point = Node::Point(polygon, point_key(point));
             if other == owner {
                 if !are_consecutive(operand, id, other_id) {

@@ -209,7 +209,9 @@ fn scan_fields(bytes: &[u8], internal: bool, year_length: usize) -> Option<Scann
             .iter()
             .enumerate()
             .find(|(index, sign)| *index > 0 || char::from(**sign) != standard);
-        if let (None, Some((index, sign)), false) = (f.deprecated_delimiter, nonstandard, pos == bytes.len())
+        if f.deprecated_delimiter.is_none()
+            && pos != bytes.len()
+            && let Some((index, sign)) = nonstandard
         {
             let standard = (index == 0).then_some(standard);
             f.deprecated_delimiter =

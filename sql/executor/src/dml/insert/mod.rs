@@ -598,7 +598,8 @@ impl<'a> Inserter<'a> {
     /// Passes the generated value of a row that was not inserted on to the next row, unless that value itself
     /// is the duplicate in the index `conflict`.
     fn release_id(&mut self, new: &NewRow, conflict: Option<&IndexInfo>) {
-        let (Some(ids), Some(id)) = (&mut self.ids, new.generated) else { return };
+        let Some(ids) = &mut self.ids else { return };
+        let Some(id) = new.generated else { return };
         if conflict.is_none_or(|index| index.columns[0].offset != ids.offset) {
             ids.release(id);
         }
@@ -606,7 +607,8 @@ impl<'a> Inserter<'a> {
 
     /// Gives a row the generated value of an earlier row that was not inserted, if there is one.
     fn reassign_id(&mut self, new: &mut NewRow) -> Result<()> {
-        let (Some(ids), Some(id)) = (&mut self.ids, new.generated) else { return Ok(()) };
+        let Some(ids) = &mut self.ids else { return Ok(()) };
+        let Some(id) = new.generated else { return Ok(()) };
         let Some(id) = ids.reassign(&mut new.row, id)? else { return Ok(()) };
         new.generated = Some(id);
         new.handle = self.writer.updated_handle(&new.row, &new.handle)?;

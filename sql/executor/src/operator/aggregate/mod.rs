@@ -39,7 +39,8 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
     }
     let hashed = (!node.is_streaming && ctx.has_demand()).then(|| input_context(node, plan, ctx));
     let ctx = hashed.as_ref().unwrap_or(ctx);
-    let (mut node, mut stage) = (node, node.stage);
+    let mut node = node;
+    let mut stage = node.stage;
     if stage == AggregatePhase::Final
         && let PhysicalNode::Gather(gather) = &node.input.node
         && let PhysicalNode::Aggregate(partial) = &gather.input.node

@@ -82,7 +82,9 @@ async fn buffer(mut rows: RowStream, ctx: &ExecContext) -> Result<Arc<RowBuffer>
 /// Splits a batch into blocks whose tables need at most `block_bytes`, or have one row.
 fn blocks(batch: &RecordBatch, block_bytes: usize) -> RowStream {
     let row_bytes = row_bytes_max(batch) + batch.num_columns() * VALUE_BYTES_MAX + INDEX_BYTES_PER_ROW;
-    let (batch, count, step) = (batch.clone(), batch.num_rows(), (block_bytes / row_bytes).max(1));
+    let batch = batch.clone();
+    let count = batch.num_rows();
+    let step = (block_bytes / row_bytes).max(1);
     let block = move |start: usize| Ok(batch.slice(start, step.min(count - start)));
     futures::stream::iter((0..count).step_by(step).map(block)).boxed()
 }

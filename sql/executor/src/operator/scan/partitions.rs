@@ -29,9 +29,8 @@ const ENUMERATED_ROWS_MAX: usize = 1024;
 /// Fails if a pruning condition or the partitioning function cannot be evaluated.
 pub fn ids(access: &TableAccess, eval: &EvalContext) -> Result<Vec<TableId>> {
     let table = &access.table;
-    let (Some(pruning), Some(partitioning)) = (&access.partitions, &table.partitioning) else {
-        return Ok(vec![table.id]);
-    };
+    let Some(pruning) = &access.partitions else { return Ok(vec![table.id]) };
+    let Some(partitioning) = &table.partitioning else { return Ok(vec![table.id]) };
     Ok(prune(pruning, table, eval)?.into_iter().map(|index| partitioning.at(index).id).collect())
 }
 
@@ -91,9 +90,8 @@ pub fn physical_table<'a>(
     values: &[Datum],
 ) -> Result<Option<&'a TableInfo>> {
     let table = &*access.table;
-    let (Some(pruning), Some(partitioning)) = (&access.partitions, &table.partitioning) else {
-        return Ok(Some(table));
-    };
+    let Some(pruning) = &access.partitions else { return Ok(Some(table)) };
+    let Some(partitioning) = &table.partitioning else { return Ok(Some(table)) };
     let mut row = vec![Datum::Null; table.columns.len()];
     columns.zip(values).for_each(|(offset, value)| row[offset] = value.clone());
     match pruning.router.locate(&row) {
@@ -277,7 +275,8 @@ struct MonotonicFunction<'a> {
 
 impl<'a> MonotonicFunction<'a> {
     fn from_expr(expr: &'a Expr, table: &TableInfo) -> Option<MonotonicFunction<'a>> {
-        let (name, [argument]) = (expr.function_name()?, expr.args()) else { return None };
+        let name = expr.function_name()?;
+        let [argument] = expr.args() else { return None };
         // Skip the wrapper that allows dates with zero parts.
         let argument = match (argument.function_name(), argument.args()) {
             (Some("fuzzy_date" | "fuzzy_time"), [inside]) => inside,

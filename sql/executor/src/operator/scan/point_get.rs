@@ -179,7 +179,8 @@ impl<'c> Guess<'c> {
         targets: &'p [DmlTarget],
         ctx: &ExecContext,
     ) -> Option<(&'p PointGet, &'p DmlTarget)> {
-        let (PhysicalNode::PointGet(get), [target]) = (&reader.node, targets) else { return None };
+        let PhysicalNode::PointGet(get) = &reader.node else { return None };
+        let [target] = targets else { return None };
         if !ctx.statement.txn.is_explicit() || !ctx.statement.client.has_local_store() {
             return None;
         }

@@ -62,7 +62,10 @@ impl PointRead {
             && get.access.lock.is_none()
             && get.key.index.is_none()
             && get.access.partitions.is_none();
-        let (true, HandleKind::Int { offset: key }) = (plain, &get.access.table.handle) else { return None };
+        if !plain {
+            return None;
+        }
+        let HandleKind::Int { offset: key } = &get.access.table.handle else { return None };
         let [Expr::Param { index, field_type, .. }] = &get.key.values[..] else { return None };
         let columns = &get.access.table.columns;
         if field_type.family() != Family::Int {

@@ -232,7 +232,8 @@ fn select(scope: &CallContext<'_>, rows: &RecordBatch, selection: &BooleanBuffer
 }
 
 fn vector(_: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
-    let (EvalValue::Array(keys), EvalValue::Scalar(set)) = (&args[0], &args[1]) else { return None };
+    let EvalValue::Array(keys) = &args[0] else { return None };
+    let EvalValue::Scalar(set) = &args[1] else { return None };
     probe(keys, set, rows)
 }
 

@@ -426,7 +426,9 @@ fn compare(
     b: Expr,
     on_invalid: OnInvalidDate,
 ) -> Result<Expr> {
-    let (a, b) = (embed_param(ctx, a.clone(), &b), embed_param(ctx, b, &a));
+    let embedded_a = embed_param(ctx, a.clone(), &b);
+    let b = embed_param(ctx, b, &a);
+    let a = embedded_a;
     let (name, a, b) = match (&a, &b) {
         (Expr::Column { field_type, .. }, Expr::Literal { .. }) => {
             let (name, b) = refine_constant(ctx, name, b, field_type);

@@ -125,9 +125,8 @@ impl ProgramBuilder {
         column: &str,
         is_assignment: bool,
     ) -> Result<Option<usize>> {
-        let (BodyKind::Trigger(timing, event), is_new) = (self.kind, row.eq_ignore_ascii_case("NEW")) else {
-            return Ok(None);
-        };
+        let BodyKind::Trigger(timing, event) = self.kind else { return Ok(None) };
+        let is_new = row.eq_ignore_ascii_case("NEW");
         match (is_new, event) {
             (false, _) if !row.eq_ignore_ascii_case("OLD") => return Ok(None),
             (false, _) if is_assignment => {
@@ -205,11 +204,8 @@ impl Parser<'_> {
 
     /// Replaces a column reference by the variable with that name, which takes precedence, if there is one.
     pub(crate) fn resolve_variable(&mut self, expr: Expr) -> Result<Expr> {
-        let (Some(builder), Expr::Column(ColumnName { schema: None, table, name })) =
-            (&mut self.program, &expr)
-        else {
-            return Ok(expr);
-        };
+        let Some(builder) = &mut self.program else { return Ok(expr) };
+        let Expr::Column(ColumnName { schema: None, table, name }) = &expr else { return Ok(expr) };
         let slot = match table {
             None => builder.find_variable(name),
             Some(row) => builder.trigger_column(row, name, false)?,

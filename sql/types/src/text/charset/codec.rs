@@ -68,7 +68,8 @@ fn code_to_bytes(number: u32) -> SmallVec<[u8; 4]> {
     let digit = |value: u32, first: u8| first + value as u8;
     let rest = index / 10;
     let d = digit(index % 10, 0x30);
-    let (rest, c) = (rest / 126, digit(rest % 126, 0x81));
+    let c = digit(rest % 126, 0x81);
+    let rest = rest / 126;
     SmallVec::from_slice(&[digit(rest / 10, 0x81), digit(rest % 10, 0x30), c, d])
 }
 

@@ -324,7 +324,8 @@ impl WeightTable {
         if matches!(self, WeightTable::Thai) {
             return &text[..text.iter().position(|b| !b.is_ascii()).unwrap_or(text.len())];
         }
-        let (Some(tailoring), Ok(text)) = (self.tailoring(0), std::str::from_utf8(text)) else { return text };
+        let Some(tailoring) = self.tailoring(0) else { return text };
+        let Ok(text) = std::str::from_utf8(text) else { return text };
         text.trim_end_matches(|c| tailoring.may_continue(c)).as_bytes()
     }
 

@@ -34,9 +34,8 @@ impl SpatialSearch {
         conditions: &AccessConditions,
         eval: &EvalContext,
     ) -> Result<Option<SpatialSearch>> {
-        let (IndexKind::Spatial(_), [part]) = (&index.kind, index.columns.as_slice()) else {
-            return Ok(None);
-        };
+        let IndexKind::Spatial(_) = &index.kind else { return Ok(None) };
+        let [part] = index.columns.as_slice() else { return Ok(None) };
         let column = &access.table.columns[part.offset];
         let mut windows = Vec::new();
         collect_windows(conditions.columns.first().map_or(&[][..], Vec::as_slice), eval, &mut windows)?;
