@@ -6,7 +6,8 @@ use std::sync::Arc;
 use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_schema::model::{Stopwords, TableInfo};
+use rutile_expr::fulltext::Stopwords;
+use rutile_schema::model::TableInfo;
 use rutile_schema::table::row::{decode_row, handle_of_row_key, row_range};
 use rutile_types::MysqlType;
 

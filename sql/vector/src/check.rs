@@ -6,7 +6,8 @@ use rutile_error::Result;
 use rutile_expr::EvalContext;
 use rutile_schema::model::{IndexInfo, TableInfo};
 use rutile_schema::table::index_kind::vector::Point;
-use rutile_schema::table::row::{self, PREFIX_LEN};
+use rutile_schema::table::row;
+use rutile_types::scan::PREFIX_LEN;
 
 use super::directory::PartitionId;
 use super::keys;

@@ -10,6 +10,7 @@ use rutile_schema::model::{
     CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableEntry, TableId, TableInfo,
 };
 use rutile_schema::table::row;
+use rutile_types::scan;
 
 use crate::TableMap;
 use ahash::AHashMap;
@@ -65,7 +66,7 @@ impl LoggedTables {
     /// Returns the table of a row key. Returns `None` for other keys and for rows that no table shows, such as
     /// the copies that a rebuild makes.
     pub fn describe_row(&mut self, key: &[u8]) -> Option<&LoggedTable> {
-        let is_row = key.get(..row::PREFIX_LEN)?.ends_with(&row::RECORD_PREFIX_SEP[..]);
+        let is_row = key.get(..scan::PREFIX_LEN)?.ends_with(&scan::RECORD_PREFIX_SEP[..]);
         let id = *self.owners.get(&row::table_of_key(key)).filter(|_| is_row)?;
         self.describe(id)
     }

@@ -3,10 +3,11 @@
 use std::fmt::Write;
 
 use rutile_error::Result;
+use rutile_expr::fulltext::FullTextParser;
 use rutile_parser::ast::{Statement, quote_name};
 use rutile_parser::extension::Extension;
 use rutile_schema::model::{
-    ColumnInfo, DatabaseInfo, FullTextParser, IndexInfo, IndexKind, TableInfo, VectorMetric, ViewInfo,
+    ColumnInfo, DatabaseInfo, IndexInfo, IndexKind, TableInfo, VectorMetric, ViewInfo,
 };
 use rutile_schema::table::foreign_key;
 use rutile_types::{Charset, Collation, MysqlType, TimeZone};

@@ -4,11 +4,9 @@ use std::sync::Arc;
 
 use rutile_error::{Error, Result, WarningLevel};
 use rutile_executor::context::StatementContext;
+use rutile_expr::fulltext::{FullTextOptions, FullTextParser, Stopwords};
 use rutile_parser::ast::{IndexDef, IndexKeyPart, KeyKind};
-use rutile_schema::model::{
-    ColumnInfo, FullTextOptions, FullTextParser, IndexInfo, IndexKind, Stopwords, TableInfo, VectorMetric,
-    VectorOptions,
-};
+use rutile_schema::model::{ColumnInfo, IndexInfo, IndexKind, TableInfo, VectorMetric, VectorOptions};
 use rutile_schema::table::index_kind::spatial;
 use rutile_types::MysqlType;
 

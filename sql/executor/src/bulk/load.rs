@@ -23,9 +23,9 @@ use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::{IndexInfo, TableId, TableInfo, TableKind};
 use rutile_schema::table::index_kind::{self, EntryBuffer};
-use rutile_schema::table::row::PREFIX_LEN;
 use rutile_schema::table::{Handle, Row, row};
 use rutile_types::Datum;
+use rutile_types::scan::PREFIX_LEN;
 use tokio::task::JoinHandle;
 
 use super::duplicates::{Duplicates, RowNumbers};

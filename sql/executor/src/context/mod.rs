@@ -109,7 +109,7 @@ pub struct StatementContext {
     /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
     pub rules: OnceLock<TableRules>,
     /// The words of the session's stopword table, if it has one and the statement may create a FULLTEXT index.
-    pub stopwords: OnceLock<rutile_schema::model::Stopwords>,
+    pub stopwords: OnceLock<rutile_expr::fulltext::Stopwords>,
     /// In a stored program, the declared types of the variables that the parameters stand for.
     pub variable_types: Option<Arc<[FieldType]>>,
     /// Runs the statement's stored functions and triggers, if it has any.

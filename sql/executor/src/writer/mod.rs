@@ -43,8 +43,9 @@ use rutile_planner::context::FastPath;
 use rutile_schema::model::partition::router::Router;
 use rutile_schema::model::{HandleKind, IndexInfo, InfoSchema, SchemaState, TableAccess, TableId, TableInfo};
 use rutile_schema::table::index::IndexEntry;
-use rutile_schema::table::row::{Handle, INDEX_PREFIX_SEP, PREFIX_LEN, RECORD_PREFIX_SEP, Row, TABLE_PREFIX};
+use rutile_schema::table::row::{Handle, INDEX_PREFIX_SEP, Row, TABLE_PREFIX};
 use rutile_schema::table::{index, index_kind, row};
+use rutile_types::scan::{PREFIX_LEN, RECORD_PREFIX_SEP};
 
 /// Writes to one table within one statement.
 pub struct TableWriter<'a> {

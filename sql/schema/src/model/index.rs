@@ -1,6 +1,6 @@
 //! Index metadata. The entries of each kind of index are defined in `table::index_kind`.
 
-pub use rutile_expr::fulltext::{FullTextOptions, FullTextParser, Stopwords};
+use rutile_expr::fulltext::FullTextOptions;
 use serde::{Deserialize, Serialize};
 
 use super::{ColumnId, IndexId, SchemaState};

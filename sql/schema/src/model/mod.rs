@@ -33,10 +33,7 @@ use rutile_types::{Collation, Datum, FieldType, MysqlType, Time, TimeZone, forma
 use serde::{Deserialize, Serialize};
 
 pub use self::auto_random::{AutoRandom, PRE_SPLIT_REGIONS};
-pub use self::index::{
-    FullTextOptions, FullTextParser, IndexColumnInfo, IndexInfo, IndexKind, Stopwords, Surface, VectorMetric,
-    VectorOptions,
-};
+pub use self::index::{IndexColumnInfo, IndexInfo, IndexKind, Surface, VectorMetric, VectorOptions};
 pub use self::logged_statement::LoggedStatement;
 pub use self::objects::{DatabaseEntry, TableEntry};
 pub use self::partition::{PartitionInfo, Partitioning};

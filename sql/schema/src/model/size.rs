@@ -4,12 +4,13 @@
 //! [shared](super::shared), because a restart need not find the same ones. It also ignores the name, IDs and version of a table,
 //! so that RENAME and TRUNCATE need no room.
 
+use rutile_expr::fulltext::Stopwords;
 use rutile_types::FieldType;
 
 use super::binding::{Binding, Bindings};
 use super::partition::{PartitionInput, PartitionValue, PartitionValues};
 use super::{
-    ColumnDefault, ColumnInfo, ForeignKeyInfo, IndexInfo, IndexKind, PartitionInfo, Partitioning, Stopwords,
+    ColumnDefault, ColumnInfo, ForeignKeyInfo, IndexInfo, IndexKind, PartitionInfo, Partitioning,
     StoredProgram, TableInfo, ViewInfo,
 };
 

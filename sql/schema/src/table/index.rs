@@ -17,10 +17,10 @@ use rutile_proto::key::KeyRange;
 use rutile_types::format::to_text;
 use rutile_types::index_key::{self, KeyPart};
 use rutile_types::row::RowView;
-use rutile_types::scan::{HAS_HANDLE, split_value};
+use rutile_types::scan::{HAS_HANDLE, PREFIX_LEN, split_value};
 use rutile_types::{Datum, FieldType};
 
-use super::row::{self, Handle, PREFIX_LEN};
+use super::row::{self, Handle};
 use crate::model::{HandleKind, IndexColumnInfo, IndexInfo, TableInfo};
 
 /// An encoded index entry.

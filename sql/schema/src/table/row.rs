@@ -10,7 +10,7 @@ use rutile_proto::codec;
 use rutile_proto::key::KeyRange;
 use rutile_types::Datum;
 use rutile_types::row::{Cell, RowView, decode_value};
-pub use rutile_types::scan::{PREFIX_LEN, RECORD_PREFIX_SEP};
+use rutile_types::scan::{PREFIX_LEN, RECORD_PREFIX_SEP};
 
 use super::constraint::origin_default;
 use crate::model::{HandleKind, TableId, TableInfo};

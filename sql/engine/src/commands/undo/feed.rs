@@ -22,6 +22,7 @@ use rutile_proto::key::KeyRange;
 use rutile_proto::reserved;
 use rutile_schema::model::{CatalogChange, DatabaseInfo, InfoSchema, TableEntry, TableId, TableInfo};
 use rutile_schema::table::row;
+use rutile_types::scan;
 
 use crate::instance::Instance;
 use crate::runner::Frame;
@@ -193,8 +194,8 @@ async fn read_writes(
     while let Some(changes) = next_changes(&mut feed, until, ctx).await? {
         for change in changes {
             writes.commit_ts = Some(change.commit_ts);
-            let prefix = change.key.get(..row::PREFIX_LEN).unwrap_or_default();
-            if prefix.starts_with(reserved::TABLES) && prefix.ends_with(&row::RECORD_PREFIX_SEP[..]) {
+            let prefix = change.key.get(..scan::PREFIX_LEN).unwrap_or_default();
+            if prefix.starts_with(reserved::TABLES) && prefix.ends_with(&scan::RECORD_PREFIX_SEP[..]) {
                 writes.rows.add(change);
             } else if change.key.starts_with(UNLOGGED_PREFIX) {
                 writes.is_unlogged = true;

@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 
 use rutile_client::{KvPair, ReadView, ScanOptions, TxnScanner};
+use rutile_error::{Error, Result};
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::RowLookup;
+use rutile_schema::table::row::table_of_key;
+use rutile_types::scan::PREFIX_LEN;
 
 use crate::operator::ExecContext;
 use crate::operator::limit::{Bounds, Offset};
-use rutile_error::{Error, Result};
-use rutile_schema::table::row::{PREFIX_LEN, table_of_key};
 
 /// Maximum size of a first page that is sized by a LIMIT.
 const FIRST_PAGE_PAIRS_MAX: usize = 512;

@@ -18,8 +18,8 @@ use rutile_planner::plan::physical::{IndexReader, PhysicalPlan, TableAccess, Tab
 use rutile_proto::key::KeyRange;
 use rutile_schema::model::HandleKind;
 use rutile_schema::table::index::key_part;
-use rutile_schema::table::row::PREFIX_LEN;
 use rutile_types::index_key;
+use rutile_types::scan::PREFIX_LEN;
 
 use super::descending::{DescendingScan, Windows};
 use super::paged_scan::PagedScan;

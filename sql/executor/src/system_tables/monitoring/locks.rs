@@ -9,7 +9,8 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::WaitForEntry;
 use rutile_schema::model::lock::LockKey;
 use rutile_schema::model::{HandleKind, TableId, TableInfo};
-use rutile_schema::table::row::{PREFIX_LEN, handle_of_row_key, table_of_key};
+use rutile_schema::table::row::{handle_of_row_key, table_of_key};
+use rutile_types::scan::PREFIX_LEN;
 use rutile_types::{Datum, Duration};
 
 use super::{NamedRow, age_ms, now_ms};

@@ -20,11 +20,11 @@ pub mod vector;
 
 use bytes::Bytes;
 use rutile_error::{Error, Result};
-use rutile_types::scan::split_value;
+use rutile_types::scan::{PREFIX_LEN, split_value};
 use rutile_types::{Datum, index_key};
 
 use super::index::{self, IndexEntry};
-use super::row::{Handle, PREFIX_LEN};
+use super::row::Handle;
 use crate::model::{IndexInfo, IndexKind, TableInfo};
 
 /// Length of the key prefix shared by all entries of one index.

@@ -20,9 +20,9 @@ use rutile_planner::plan::{AsOf, FullTextSearch};
 use rutile_proto::key::KeyRange;
 use rutile_schema::model::{HandleKind, IndexInfo, IndexKind, TableInfo};
 use rutile_schema::table::index_kind::full_text::{scan_parts, search_syntax, term_range};
-use rutile_schema::table::row::{Handle, PREFIX_LEN, handle_of_row_key, row_key, row_range};
+use rutile_schema::table::row::{Handle, handle_of_row_key, row_key, row_range};
 use rutile_types::array::datum_at;
-use rutile_types::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
+use rutile_types::scan::{PREFIX_LEN, ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
 use rutile_types::{Datum, FieldType, array};
 
 use crate::operator::ExecContext;

@@ -31,7 +31,7 @@ use crate::operator::{ExecContext, RowStream};
 use rutile_error::Result;
 use rutile_planner::plan::logical::{LockClause, LockWaitPolicy};
 use rutile_planner::plan::physical::PhysicalPlan;
-use rutile_schema::table::row::PREFIX_LEN;
+use rutile_types::scan::PREFIX_LEN;
 
 /// Returns how a locking read waits for the locks of other transactions.
 fn lock_wait(clause: LockClause, ctx: &ExecContext) -> LockWait {

@@ -21,9 +21,10 @@ use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
 use rutile_proto::key::KeyRange;
 use rutile_schema::model::{IndexInfo, TableInfo};
 use rutile_schema::table::index_kind::{entry_keys, handle_of_entry};
-use rutile_schema::table::row::{PREFIX_LEN, decode_column, row_key, table_of_key};
+use rutile_schema::table::row::{decode_column, row_key, table_of_key};
 use rutile_types::Datum;
 use rutile_types::row::RowView;
+use rutile_types::scan::PREFIX_LEN;
 
 use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};

@@ -11,8 +11,9 @@ use rutile_planner::plan::range::AccessConditions;
 use rutile_proto::key::KeyRange;
 use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_schema::table::index::{handle_of_values, key_part, unique_key};
-use rutile_schema::table::row::{PREFIX_LEN, row_key};
+use rutile_schema::table::row::row_key;
 use rutile_types::index_key;
+use rutile_types::scan::PREFIX_LEN;
 
 use crate::operator::ExecContext;
 use crate::operator::scan::full_text::SearchResult;
