@@ -27,7 +27,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/cluster", "base client error net proto schema types"),
     ("sql/catalog", "auth base client cluster error expr net parser proto schema types"),
     ("sql/statistics", "base catalog client cluster error expr proto schema types"),
-    ("sql/vector", "base client error expr proto schema"),
+    ("sql/vector", "base client error expr proto schema types"),
     ("sql/binlog", "base catalog client cluster error expr parser proto schema types"),
     ("sql/planner", "auth base error expr operators parser schema types"),
     (
@@ -218,6 +218,38 @@ fn front_end_does_not_depend_on_the_kv_client() {
                 paths.push([path.as_slice(), &[*dir]].concat());
             }
         }
+    }
+}
+
+/// Returns the names of the packages that the crate in `dir` depends on, directly or through the workspace's crates.
+fn reachable_dependencies(dir: &str) -> BTreeSet<String> {
+    let workspace = fs::read_to_string(root().join("Cargo.toml")).expect("manifest");
+    let mut found = BTreeSet::new();
+    let mut pending = manifest_keys(dir, "dependencies");
+    while let Some(name) = pending.pop() {
+        let prefix = format!("{name} = {{ path = \"");
+        let path = workspace.lines().find_map(|line| line.strip_prefix(&prefix)?.split('"').next());
+        if found.insert(name)
+            && let Some(path) = path
+        {
+            pending.extend(manifest_keys(path, "dependencies"));
+        }
+    }
+    found
+}
+
+#[test]
+fn values_and_expressions_do_not_depend_on_datafusion() {
+    for dir in ["sql/types", "sql/expr"] {
+        let dependencies = reachable_dependencies(dir);
+        assert!(!dependencies.iter().any(|name| name.starts_with("datafusion")), "{dir}: {dependencies:?}");
+    }
+}
+
+#[test]
+fn editing_a_sql_function_leaves_the_lower_layers_compiled() {
+    for dir in ["sql/parser", "sql/auth", "sql/monitor"] {
+        assert!(!reachable_dependencies(dir).contains("rutile-expr"), "{dir} depends on rutile-expr");
     }
 }
 
