@@ -12,18 +12,17 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use prost::Message as _;
-use rutile_base::clock::{Reading, SteadyClock};
+use rutile_base::clock::Reading;
 use rutile_net::{Vitals, http};
 use rutile_proto::metapb::{Store, StoreState};
-use rutile_proto::pdpb::{GetClockRequest, GetClockResponse};
-use tonic::Status;
 
-use super::PdService;
+use super::roster::Roster;
 use crate::clock;
 use crate::cluster::STORE_PREFIX;
 use crate::error::{Error, Result};
-use crate::tso::SAVED_TIME_KEY;
+use crate::tso::{SAVED_TIME_KEY, Tso};
 
 /// Interval between polls that need the network.
 const REMOTE_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,27 +83,22 @@ impl Electorate {
     }
 }
 
-impl PdService {
-    /// Returns the cluster time and the clock history.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this member is not the leader or the cluster id does not match.
-    pub async fn get_clock(&self, request: GetClockRequest) -> std::result::Result<GetClockResponse, Status> {
-        self.validate_request(request.header.as_ref())?;
-        let (now, history) = self.tso.cluster_time();
-        Ok(GetClockResponse { header: self.ok_header(), now_us: now.unix_us, history: Some(history) })
-    }
+/// Keeps the cluster time of the timestamp oracle in line with the clocks that vote.
+pub(super) struct Timekeeper {
+    roster: Arc<Roster>,
+    tso: Arc<Tso>,
+    /// The cluster time that was last replicated, as of when this member first saw it.
+    floor: Mutex<Reading>,
+}
 
-    /// Returns the clock of heartbeats and operators.
-    #[must_use]
-    pub fn scheduling_clock(&self) -> &SteadyClock {
-        &self.clock
+impl Timekeeper {
+    pub fn new(roster: Arc<Roster>, tso: Arc<Tso>) -> Timekeeper {
+        Timekeeper { roster, tso, floor: Mutex::new(Reading::at(Instant::now(), 0)) }
     }
 
     /// Returns the cluster time for the new leader of `term`. It waits for other voters rather than trust its own
     /// clock, and offers the leadership to them if they do not answer.
-    pub(super) async fn agree_on_time(&self, term: u64) -> Result<Reading> {
+    pub async fn agree_on_time(&self, term: u64) -> Result<Reading> {
         let floor = self.observe_floor();
         let polling = async {
             let mut since = Instant::now();
@@ -115,13 +109,13 @@ impl PdService {
                 }
                 if since.elapsed() >= POLL_TIME_MAX {
                     tracing::warn!("cannot serve as the leader yet: too few members report their clocks");
-                    self.store.transfer_leader(0, TRANSFER_TIMEOUT).await;
+                    self.roster.store.transfer_leader(0, TRANSFER_TIMEOUT).await;
                     since = Instant::now();
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
         };
-        let mut leadership = self.store.watch_leadership();
+        let mut leadership = self.roster.store.watch_leadership();
         let deposed = async {
             drop(leadership.wait_for(|role| !role.is_leader || role.term != term).await);
         };
@@ -132,13 +126,13 @@ impl PdService {
         }
     }
 
-    /// Corrects the cluster time while this member is the leader. Runs until dropped.
-    pub(super) async fn run_clock(self: Arc<Self>) {
+    /// Corrects the cluster time whenever `leader_term` returns the term in which this member leads.
+    /// Runs until dropped.
+    pub async fn run(self: Arc<Self>, leader_term: impl Fn() -> Option<u64>) {
         loop {
             self.observe_floor();
             let mut interval = LOCAL_INTERVAL;
-            let term = self.leader_state().ok().map(|leader_state| leader_state.store.bound_term());
-            if let Some(term) = term {
+            if let Some(term) = leader_term() {
                 let electorate = self.electorate();
                 if let Some(votes) = electorate.poll(false).await {
                     let (now, _) = self.tso.cluster_time();
@@ -156,8 +150,8 @@ impl PdService {
 
     /// Returns a lower bound of the cluster time: the one that was last replicated, from when this member saw it.
     fn observe_floor(&self) -> Reading {
-        let saved_us = (self.store.system_get_u64(SAVED_TIME_KEY) * 1000) as i64;
-        let mut floor = self.clock_floor.lock();
+        let saved_us = (self.roster.store.system_get_u64(SAVED_TIME_KEY) * 1000) as i64;
+        let mut floor = self.floor.lock();
         if floor.unix_us != saved_us {
             *floor = Reading::at(Instant::now(), saved_us);
         }
@@ -165,27 +159,31 @@ impl PdService {
     }
 
     fn electorate(&self) -> Electorate {
-        let voters = self.store.membership().voters;
+        let voters = self.roster.store.membership().voters;
         if voters.len() > 1 {
-            self.founding_peers.lock().clear();
-            let own_id = self.members.raft_id();
-            let others: Vec<String> = if self.members.is_node {
-                voters.iter().filter(|id| **id != own_id).filter_map(|id| self.node_address(*id)).collect()
+            self.roster.founding_peers.lock().clear();
+            let own_id = self.roster.members.raft_id();
+            let others: Vec<String> = if self.roster.members.is_node {
+                voters
+                    .iter()
+                    .filter(|id| **id != own_id)
+                    .filter_map(|id| self.roster.node_address(*id))
+                    .collect()
             } else {
-                self.members.peers().map(|member| self.peer_url(member)).collect()
+                self.roster.members.peers().map(|member| self.roster.peer_url(member)).collect()
             };
             // The quorum that elected the leader has this many, also in a joint configuration.
             let votes_min = voters.len().div_ceil(2).max(2);
             return Electorate { others, are_stores: false, votes_min, may_be_waiting: false };
         }
-        let records = self.store.read().system_scan(STORE_PREFIX);
+        let records = self.roster.store.read().system_scan(STORE_PREFIX);
         let stores: Vec<Store> =
             records.into_iter().filter_map(|(_, record)| Store::decode(record).ok()).collect();
         if stores.iter().any(|store| store.state() == StoreState::Tombstone) {
-            self.founding_peers.lock().clear();
+            self.roster.founding_peers.lock().clear();
         }
         // Their stores cannot vote in their place yet: a store is registered before it answers.
-        let peers = self.founding_peers.lock().clone();
+        let peers = self.roster.founding_peers.lock().clone();
         if !peers.is_empty() {
             return Electorate { others: peers, are_stores: false, votes_min: 2, may_be_waiting: true };
         }

@@ -1,5 +1,6 @@
 //! The etcd v3 service over the replicated store.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -14,34 +15,52 @@ use rutile_proto::etcdserverpb::{
 };
 use tonic::Status;
 
-use super::PdService;
+use super::leader::LeaderRole;
+use super::roster::Roster;
 use crate::error::Error;
+use crate::metrics::Metrics;
 use crate::replicated::command::{ApplyResult, CommandOp};
-use crate::replicated::etcd;
+use crate::replicated::{ReplicatedStore, etcd};
 
 /// Version reported to clients. The API matches etcd 3.4.
 const ETCD_VERSION: &str = "3.4.23";
 /// Timeout for a leader transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-impl PdService {
-    /// Returns an etcd response header at the current revision.
-    pub(super) fn etcd_header(&self) -> ResponseHeader {
-        let revision = self.store.read().revision();
-        self.etcd_header_at(revision)
+/// Implements the RPCs of etcd's KV, Lease, Cluster and Maintenance services.
+pub(super) struct EtcdService {
+    pub store: Arc<ReplicatedStore>,
+    pub role: Arc<LeaderRole>,
+    /// Interval between the progress notifications of a watch.
+    pub progress_interval: Duration,
+    roster: Arc<Roster>,
+    metrics: Arc<Metrics>,
+}
+
+impl EtcdService {
+    pub fn new(roster: Arc<Roster>, role: Arc<LeaderRole>, metrics: Arc<Metrics>) -> EtcdService {
+        let store = roster.store.clone();
+        let progress_interval = roster.config.watch_progress_interval.0;
+        EtcdService { store, role, progress_interval, roster, metrics }
     }
 
-    pub(super) fn etcd_header_at(&self, revision: i64) -> ResponseHeader {
+    /// Returns an etcd response header at the current revision.
+    pub(super) fn header(&self) -> ResponseHeader {
+        let revision = self.store.read().revision();
+        self.header_at(revision)
+    }
+
+    pub(super) fn header_at(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
-            cluster_id: self.cluster_id(),
-            member_id: self.member_id(),
+            cluster_id: self.roster.cluster_id(),
+            member_id: self.roster.member_id(),
             revision,
             raft_term: self.store.leadership().term,
         }
     }
 
     fn fill_header(&self, header: &mut Option<ResponseHeader>) {
-        *header = Some(self.etcd_header_at(header.map_or(0, |header| header.revision)));
+        *header = Some(self.header_at(header.map_or(0, |header| header.revision)));
     }
 
     /// Handles the etcd `Range` RPC.
@@ -49,8 +68,8 @@ impl PdService {
     /// # Errors
     ///
     /// Fails if this member is not the leader, the key is empty or the revision is unavailable.
-    pub async fn etcd_range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let leader_state = self.leader_state()?;
+    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
+        let leader_state = self.role.state()?;
         if request.key.is_empty() {
             return Err(etcd_error_status("etcdserver: key is not provided".into()));
         }
@@ -64,7 +83,7 @@ impl PdService {
     /// # Errors
     ///
     /// Fails if this member is not the leader, the request is invalid or replication fails.
-    pub async fn etcd_put(&self, request: PutRequest) -> Result<PutResponse, Status> {
+    pub async fn put(&self, request: PutRequest) -> Result<PutResponse, Status> {
         match self.run_one(request_op::Request::RequestPut(request)).await? {
             response_op::Response::ResponsePut(response) => Ok(response),
             other => Err(Status::internal(format!("unexpected result of a put: {other:?}"))),
@@ -76,10 +95,7 @@ impl PdService {
     /// # Errors
     ///
     /// Fails if this member is not the leader, the request is invalid or replication fails.
-    pub async fn etcd_delete_range(
-        &self,
-        request: DeleteRangeRequest,
-    ) -> Result<DeleteRangeResponse, Status> {
+    pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
         match self.run_one(request_op::Request::RequestDeleteRange(request)).await? {
             response_op::Response::ResponseDeleteRange(response) => Ok(response),
             other => Err(Status::internal(format!("unexpected result of a delete: {other:?}"))),
@@ -88,7 +104,7 @@ impl PdService {
 
     async fn run_one(&self, request: request_op::Request) -> Result<response_op::Response, Status> {
         let txn = TxnRequest { success: vec![RequestOp { request: Some(request) }], ..Default::default() };
-        let mut response = self.etcd_txn(txn).await?;
+        let mut response = self.txn(txn).await?;
         let op = response.responses.pop().and_then(|op| op.response);
         op.ok_or_else(|| Status::internal("transaction returned no response"))
     }
@@ -98,8 +114,8 @@ impl PdService {
     /// # Errors
     ///
     /// Fails if this member is not the leader, the request is invalid or replication fails.
-    pub async fn etcd_txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let leader_state = self.leader_state()?;
+    pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
+        let leader_state = self.role.state()?;
         let mut response = if etcd::is_read_only(&request) {
             etcd::read_txn(&leader_state.store.read(), &request).map_err(etcd_error_status)?
         } else {
@@ -120,11 +136,11 @@ impl PdService {
     /// # Errors
     ///
     /// Fails if this member is not the leader, the revision is unavailable or replication fails.
-    pub async fn etcd_compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Status> {
-        let leader_state = self.leader_state()?;
+    pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Status> {
+        let leader_state = self.role.state()?;
         match leader_state.store.propose(CommandOp::Compact(request.revision)).await? {
             ApplyResult::Rejected(text) => Err(etcd_error_status(text)),
-            _ => Ok(CompactionResponse { header: Some(self.etcd_header()) }),
+            _ => Ok(CompactionResponse { header: Some(self.header()) }),
         }
     }
 
@@ -134,9 +150,9 @@ impl PdService {
     ///
     /// Fails if this member is not the leader.
     pub async fn lease_leases(&self, _request: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
-        let leases = self.leader_state()?.store.read().leases();
+        let leases = self.role.state()?.store.read().leases();
         Ok(LeaseLeasesResponse {
-            header: Some(self.etcd_header()),
+            header: Some(self.header()),
             leases: leases.into_iter().map(|(id, _)| LeaseStatus { id }).collect(),
         })
     }
@@ -146,16 +162,16 @@ impl PdService {
     /// # Errors
     ///
     /// Never fails; the `Result` matches the gRPC handler signature.
-    pub async fn etcd_status(&self, _request: StatusRequest) -> Result<StatusResponse, Status> {
+    pub async fn status(&self, _request: StatusRequest) -> Result<StatusResponse, Status> {
         let role = self.store.leadership();
         let stats = self.store.stats();
         let size_bytes = stats.size_bytes.load(Ordering::Relaxed) as i64;
         Ok(StatusResponse {
-            header: Some(self.etcd_header()),
+            header: Some(self.header()),
             version: ETCD_VERSION.into(),
             db_size: size_bytes,
             db_size_in_use: size_bytes,
-            leader: self.leader_member().map_or(0, |leader| leader.member_id),
+            leader: self.role.leader_member().map_or(0, |leader| leader.member_id),
             raft_index: stats.last_index.load(Ordering::Relaxed),
             raft_term: role.term,
             raft_applied_index: stats.applied_index.load(Ordering::Relaxed),
@@ -168,11 +184,11 @@ impl PdService {
     /// # Errors
     ///
     /// Returns `InvalidArgument` for a request to activate an alarm.
-    pub async fn etcd_alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    pub async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         if request.action() == alarm_request::AlarmAction::Activate {
             return Err(Status::invalid_argument("etcdserver: alarms cannot be activated by hand"));
         }
-        Ok(AlarmResponse { header: Some(self.etcd_header()), alarms: vec![] })
+        Ok(AlarmResponse { header: Some(self.header()), alarms: vec![] })
     }
 
     /// Handles the etcd `Defragment` RPC as a no-op, because the log is compacted automatically.
@@ -180,8 +196,8 @@ impl PdService {
     /// # Errors
     ///
     /// Never fails; the `Result` matches the gRPC handler signature.
-    pub async fn etcd_defragment(&self, _request: DefragmentRequest) -> Result<DefragmentResponse, Status> {
-        Ok(DefragmentResponse { header: Some(self.etcd_header()) })
+    pub async fn defragment(&self, _request: DefragmentRequest) -> Result<DefragmentResponse, Status> {
+        Ok(DefragmentResponse { header: Some(self.header()) })
     }
 
     /// Returns a checksum of all keys at the current revision.
@@ -189,13 +205,13 @@ impl PdService {
     /// # Errors
     ///
     /// Fails if this member is not the leader or another revision is requested.
-    pub async fn etcd_hash(&self, request: HashKvRequest) -> Result<HashKvResponse, Status> {
-        let leader_state = self.leader_state()?;
+    pub async fn hash(&self, request: HashKvRequest) -> Result<HashKvResponse, Status> {
+        let leader_state = self.role.state()?;
         let state = leader_state.store.read();
         if request.revision != 0 && request.revision != state.revision() {
             return Err(Status::unimplemented("only the newest revision is hashed"));
         }
-        let header = Some(self.etcd_header_at(state.revision()));
+        let header = Some(self.header_at(state.revision()));
         Ok(HashKvResponse { header, hash: state.hash(), compact_revision: state.compacted_revision() })
     }
 
@@ -205,15 +221,17 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the target is unknown or the transfer times out.
     pub async fn move_leader(&self, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
-        self.leader_state()?;
-        let target = self.raft_id_of(request.target_id);
+        self.role.state()?;
+        let target = self.roster.raft_id_of(request.target_id);
         let target = target.ok_or_else(|| Status::not_found("etcdserver: member not found"))?;
-        if target != self.members.raft_id() && !self.store.transfer_leader(target, TRANSFER_TIMEOUT).await {
+        if target != self.roster.members.raft_id()
+            && !self.store.transfer_leader(target, TRANSFER_TIMEOUT).await
+        {
             return Err(Status::deadline_exceeded(
                 "etcdserver: request timed out, leader transfer took too long",
             ));
         }
-        Ok(MoveLeaderResponse { header: Some(self.etcd_header()) })
+        Ok(MoveLeaderResponse { header: Some(self.header()) })
     }
 
     /// Grants a lease.
@@ -222,13 +240,13 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the TTL is not positive, the id is taken or replication fails.
     pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
-        let leader_state = self.leader_state()?;
+        let leader_state = self.role.state()?;
         if request.ttl <= 0 {
             return Err(etcd_error_status("etcdserver: lease TTL must be at least one second".into()));
         }
         match leader_state.leases.grant(request.id, request.ttl).await? {
             Some(grant) => Ok(LeaseGrantResponse {
-                header: Some(self.etcd_header()),
+                header: Some(self.header()),
                 id: grant.id,
                 ttl: grant.ttl_s,
                 error: String::new(),
@@ -243,9 +261,9 @@ impl PdService {
     ///
     /// Fails if this member is not the leader, the lease does not exist or replication fails.
     pub async fn lease_revoke(&self, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
-        let leader_state = self.leader_state()?;
+        let leader_state = self.role.state()?;
         if leader_state.leases.revoke(request.id).await? {
-            Ok(LeaseRevokeResponse { header: Some(self.etcd_header()) })
+            Ok(LeaseRevokeResponse { header: Some(self.header()) })
         } else {
             Err(Status::not_found("etcdserver: requested lease not found"))
         }
@@ -257,8 +275,8 @@ impl PdService {
     ///
     /// Fails if this member is not the leader.
     pub fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        let ttl = self.leader_state()?.leases.keep_alive(id).unwrap_or(0);
-        Ok(LeaseKeepAliveResponse { header: Some(self.etcd_header()), id, ttl })
+        let ttl = self.role.state()?.leases.keep_alive(id).unwrap_or(0);
+        Ok(LeaseKeepAliveResponse { header: Some(self.header()), id, ttl })
     }
 
     /// Returns a lease's remaining TTL, or -1 if it does not exist.
@@ -270,8 +288,8 @@ impl PdService {
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
-        let leader_state = self.leader_state()?;
-        let header = Some(self.etcd_header());
+        let leader_state = self.role.state()?;
+        let header = Some(self.header());
         let left = leader_state.leases.remaining_ttl_s(request.id);
         let state = self.store.read();
         let (Some(lease), Some(ttl)) = (state.lease(request.id), left) else {
@@ -294,8 +312,8 @@ impl PdService {
             client_ur_ls: member.client_urls,
             is_learner: false,
         };
-        let members = self.all_members().into_iter().map(describe).collect();
-        Ok(MemberListResponse { header: Some(self.etcd_header()), members })
+        let members = self.roster.all_members().into_iter().map(describe).collect();
+        Ok(MemberListResponse { header: Some(self.header()), members })
     }
 }
 

@@ -49,13 +49,13 @@ impl Channels {
 
 /// Returns the URL to forward a request to, or `None` if it is handled locally.
 fn destination(service: &PdService, request: &Request) -> Option<String> {
-    if !service.members.may_have_peers() || request.headers().contains_key(FORWARDED_BY) {
+    if !service.roster.members.may_have_peers() || request.headers().contains_key(FORWARDED_BY) {
         return None;
     }
     if let Some(url) = request.headers().get(FORWARDED_HOST).and_then(|url| url.to_str().ok()) {
         let url = url.trim_end_matches('/');
         let is_member =
-            service.all_members().iter().any(|member| member.client_urls.iter().any(|u| u == url));
+            service.roster.all_members().iter().any(|member| member.client_urls.iter().any(|u| u == url));
         return (is_member && url != service.config.client_url()).then(|| url.to_owned());
     }
     let path = request.uri().path();
@@ -70,7 +70,7 @@ fn destination(service: &PdService, request: &Request) -> Option<String> {
     if !(etcd || http) || service.leader_state().is_ok() {
         return None;
     }
-    let leader = service.leader_member()?;
+    let leader = service.role.leader_member()?;
     leader.client_urls.into_iter().next().filter(|url| *url != service.config.client_url())
 }
 

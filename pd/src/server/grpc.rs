@@ -21,6 +21,7 @@ use rutile_proto::pdpb::*;
 use rutile_proto::resource_manager::resource_manager_server::ResourceManagerServer;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::etcd_api::EtcdService;
 use super::{PdService, audit, completion, forward, http, meta_storage, watch};
 
 /// Maximum request size, large enough for an etcd transaction or a long split report.
@@ -31,16 +32,21 @@ type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// Builds the router for the client port.
 pub fn router(service: Arc<PdService>) -> axum::Router {
     let api = Api(service.clone());
+    let etcd = EtcdApi(Arc::new(EtcdService::new(
+        service.roster.clone(),
+        service.role.clone(),
+        service.metrics.clone(),
+    )));
     tonic::service::Routes::new(PdServer::new(api.clone()).max_decoding_message_size(MESSAGE_SIZE_BYTES_MAX))
         .add_service(KeyspaceServer::new(api.clone()))
-        .add_service(KvServer::new(api.clone()).max_decoding_message_size(MESSAGE_SIZE_BYTES_MAX))
-        .add_service(WatchServer::new(api.clone()))
-        .add_service(LeaseServer::new(api.clone()))
-        .add_service(ClusterServer::new(api.clone()))
-        .add_service(MaintenanceServer::new(api.clone()))
+        .add_service(KvServer::new(etcd.clone()).max_decoding_message_size(MESSAGE_SIZE_BYTES_MAX))
+        .add_service(WatchServer::new(etcd.clone()))
+        .add_service(LeaseServer::new(etcd.clone()))
+        .add_service(ClusterServer::new(etcd.clone()))
+        .add_service(MaintenanceServer::new(etcd.clone()))
         .add_service(HealthServer::new(api))
-        .add_service(MetaStorageServer::new(meta_storage::MetaStorageApi(service.clone())))
-        .add_service(ResourceManagerServer::new(meta_storage::MetaStorageApi(service.clone())))
+        .add_service(MetaStorageServer::new(meta_storage::MetaStorageApi(etcd.0.clone())))
+        .add_service(ResourceManagerServer::new(meta_storage::MetaStorageApi(etcd.0.clone())))
         .prepare()
         .into_axum_router()
         .merge(http::router(service.clone()))
@@ -52,6 +58,9 @@ pub fn router(service: Arc<PdService>) -> axum::Router {
 
 #[derive(Clone)]
 struct Api(Arc<PdService>);
+
+#[derive(Clone)]
+struct EtcdApi(Arc<EtcdService>);
 
 macro_rules! unary {
     ($($method:ident, $to:ident, $request:ty, $response:ty;)*) => {
@@ -151,18 +160,18 @@ impl Keyspace for Api {
 }
 
 #[tonic::async_trait]
-impl Kv for Api {
+impl Kv for EtcdApi {
     unary! {
-        range, etcd_range, RangeRequest, RangeResponse;
-        put, etcd_put, PutRequest, PutResponse;
-        delete_range, etcd_delete_range, DeleteRangeRequest, DeleteRangeResponse;
-        txn, etcd_txn, TxnRequest, TxnResponse;
-        compact, etcd_compact, CompactionRequest, CompactionResponse;
+        range, range, RangeRequest, RangeResponse;
+        put, put, PutRequest, PutResponse;
+        delete_range, delete_range, DeleteRangeRequest, DeleteRangeResponse;
+        txn, txn, TxnRequest, TxnResponse;
+        compact, compact, CompactionRequest, CompactionResponse;
     }
 }
 
 #[tonic::async_trait]
-impl Watch for Api {
+impl Watch for EtcdApi {
     type WatchStream = ResponseStream<WatchResponse>;
 
     async fn watch(
@@ -174,7 +183,7 @@ impl Watch for Api {
 }
 
 #[tonic::async_trait]
-impl Lease for Api {
+impl Lease for EtcdApi {
     unary! {
         lease_grant, lease_grant, LeaseGrantRequest, LeaseGrantResponse;
         lease_revoke, lease_revoke, LeaseRevokeRequest, LeaseRevokeResponse;
@@ -197,17 +206,17 @@ impl Lease for Api {
 }
 
 #[tonic::async_trait]
-impl Cluster for Api {
+impl Cluster for EtcdApi {
     unary! { member_list, member_list, etcdserverpb::MemberListRequest, etcdserverpb::MemberListResponse; }
 }
 
 #[tonic::async_trait]
-impl Maintenance for Api {
+impl Maintenance for EtcdApi {
     unary! {
-        alarm, etcd_alarm, AlarmRequest, AlarmResponse;
-        status, etcd_status, StatusRequest, StatusResponse;
-        defragment, etcd_defragment, DefragmentRequest, DefragmentResponse;
-        hash_kv, etcd_hash, HashKvRequest, HashKvResponse;
+        alarm, alarm, AlarmRequest, AlarmResponse;
+        status, status, StatusRequest, StatusResponse;
+        defragment, defragment, DefragmentRequest, DefragmentResponse;
+        hash_kv, hash, HashKvRequest, HashKvResponse;
         move_leader, move_leader, MoveLeaderRequest, MoveLeaderResponse;
     }
 }

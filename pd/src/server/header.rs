@@ -2,32 +2,23 @@
 //! matching id.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use rutile_proto::pdpb::{self, ErrorType, RequestHeader, ResponseHeader};
 use tonic::Status;
 
 use super::PdService;
 use super::leader::LeaderState;
-use crate::cluster::{self, CLUSTER_ID_KEY};
+
+/// Returns the header of a successful response.
+pub(super) fn ok(cluster_id: u64) -> Option<ResponseHeader> {
+    Some(ResponseHeader { cluster_id, error: None })
+}
 
 impl PdService {
     /// Returns the cluster id, or 0 until the first leader has generated it.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
-        match self.cluster_id.load(Ordering::Relaxed) {
-            0 => {
-                let id = self.store.system_get_u64(CLUSTER_ID_KEY);
-                self.cluster_id.store(id, Ordering::Relaxed);
-                id
-            }
-            id => id,
-        }
-    }
-
-    /// Returns the ids that the cluster had before its recoveries, oldest first.
-    pub(super) fn former_cluster_ids(&self) -> Vec<u64> {
-        cluster::former_cluster_ids(&self.store.read())
+        self.roster.cluster_id()
     }
 
     /// Returns the request header for in-process callers.
@@ -37,7 +28,7 @@ impl PdService {
     }
 
     pub(super) fn ok_header(&self) -> Option<ResponseHeader> {
-        Some(ResponseHeader { cluster_id: self.cluster_id(), error: None })
+        ok(self.cluster_id())
     }
 
     pub(super) fn error_header(&self, kind: ErrorType, message: impl Into<String>) -> Option<ResponseHeader> {

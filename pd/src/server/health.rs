@@ -5,43 +5,42 @@ use std::sync::Arc;
 use rutile_health::{Finding, Registration, Severity, checks};
 use rutile_proto::liveness::STALL;
 
-use super::PdService;
+use crate::replicated::ReplicatedStore;
 
 /// Registers the member as a source of findings.
-pub(super) fn register(service: &Arc<PdService>) -> Registration {
-    let weak = Arc::downgrade(service);
+pub(super) fn register(store: &Arc<ReplicatedStore>) -> Registration {
+    let weak = Arc::downgrade(store);
     rutile_health::register(move |findings| {
-        if let Some(service) = weak.upgrade() {
-            service.report_health(findings);
+        if let Some(store) = weak.upgrade() {
+            report_health(&store, findings);
         }
     })
 }
 
-impl PdService {
-    /// Adds the findings of this member. It does no I/O and does not wait for the Raft thread.
-    fn report_health(&self, findings: &mut Vec<Finding>) {
-        let stalled_for = self.stalled_for();
-        if self.store.is_waiting_for_space() {
-            let finding =
-                checks::DISK_FULL.finding(Severity::Problem, "the PD member waits, because its disk is full");
-            // Statements cannot free space while PD waits.
-            findings.push(finding.with_advice(
+/// Adds the findings of this member. It does no I/O and does not wait for the Raft thread.
+fn report_health(store: &ReplicatedStore, findings: &mut Vec<Finding>) {
+    let stalled_for = store.stalled_for();
+    if store.is_waiting_for_space() {
+        let finding =
+            checks::DISK_FULL.finding(Severity::Problem, "the PD member waits, because its disk is full");
+        // Statements cannot free space while PD waits.
+        findings
+            .push(finding.with_advice(
                 "Enlarge the disk, or remove other programs' files. It then resumes by itself.",
             ));
-        } else if stalled_for >= STALL {
-            let seconds = stalled_for.as_secs();
-            let message = format!("the disk of the PD member has not completed a write for {seconds} s");
-            findings.push(checks::DISK_STALLED.finding(Severity::Problem, message));
-        }
-        if self.store.leadership().leader == 0 {
-            findings.push(checks::NO_QUORUM.finding(Severity::Problem, "the PD member knows no leader"));
-        }
+    } else if stalled_for >= STALL {
+        let seconds = stalled_for.as_secs();
+        let message = format!("the disk of the PD member has not completed a write for {seconds} s");
+        findings.push(checks::DISK_STALLED.finding(Severity::Problem, message));
     }
+    if store.leadership().leader == 0 {
+        findings.push(checks::NO_QUORUM.finding(Severity::Problem, "the PD member knows no leader"));
+    }
+}
 
-    /// Returns whether this member has no problem of its own.
-    pub(super) fn is_healthy(&self) -> bool {
-        let mut findings = Vec::new();
-        self.report_health(&mut findings);
-        findings.iter().all(|finding| finding.severity < Severity::Problem)
-    }
+/// Returns whether this member has no problem of its own.
+pub(super) fn is_healthy(store: &ReplicatedStore) -> bool {
+    let mut findings = Vec::new();
+    report_health(store, &mut findings);
+    findings.iter().all(|finding| finding.severity < Severity::Problem)
 }

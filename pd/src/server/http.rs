@@ -15,6 +15,7 @@ use rutile_proto::metapb::{Peer, PeerRole};
 use rutile_proto::pdpb::{Member, RegionLoad};
 use serde_json::{Value, json};
 
+use super::health::is_healthy;
 use super::{PdService, http_admin, http_nodes, progress, release};
 use crate::cluster::ClusterState;
 use crate::cluster::region_tree::RegionInfo;
@@ -115,40 +116,40 @@ async fn store(State(service): Service, Path(id): Path<StoreId>) -> Result<Respo
 }
 
 async fn members(State(service): Service) -> Json<Value> {
-    let leader = service.leader_member().as_ref().map(member);
+    let leader = service.role.leader_member().as_ref().map(member);
     Json(json!({
         "header": { "cluster_id": service.cluster_id() },
-        "members": service.all_members().iter().map(member).collect::<Vec<_>>(),
+        "members": service.roster.all_members().iter().map(member).collect::<Vec<_>>(),
         "leader": leader,
         "etcd_leader": leader,
     }))
 }
 
 async fn status(State(service): Service) -> Json<Value> {
-    let state = if service.leader_member().is_some() { "ready" } else { "waiting" };
+    let state = if service.role.leader_member().is_some() { "ready" } else { "waiting" };
     Json(
         json!({ "version": env!("CARGO_PKG_VERSION"), "state": state, "leads": service.leader_state().is_ok() }),
     )
 }
 
 async fn leader(State(service): Service) -> Response {
-    json_or_not_found(service.leader_member().as_ref().map(member), "no leader")
+    json_or_not_found(service.role.leader_member().as_ref().map(member), "no leader")
 }
 
 /// Answers as etcd's `/health` does.
 async fn etcd_health(State(service): Service) -> (StatusCode, Json<Value>) {
-    let is_healthy = service.is_healthy();
+    let is_healthy = is_healthy(&service.store);
     let code = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (code, Json(json!({ "health": is_healthy.to_string() })))
 }
 
 async fn health(State(service): Service) -> Json<Value> {
-    let member = service.member();
+    let member = service.roster.member();
     Json(json!([{
         "name": member.name,
         "member_id": member.member_id,
         "client_urls": member.client_urls,
-        "health": service.is_healthy(),
+        "health": is_healthy(&service.store),
     }]))
 }
 
@@ -273,7 +274,7 @@ pub fn render_metrics(service: &PdService) -> String {
         ("leads", is_leader),
         ("last_index", stats.last_index.load(Ordering::Relaxed) as i64),
         ("applied_index", stats.applied_index.load(Ordering::Relaxed) as i64),
-        ("acknowledged_index", service.store.acknowledged_index(service.members.raft_id()) as i64),
+        ("acknowledged_index", service.store.acknowledged_index(service.roster.members.raft_id()) as i64),
         ("log_size_bytes", stats.size_bytes.load(Ordering::Relaxed) as i64),
         ("proposals", stats.proposals.load(Ordering::Relaxed) as i64),
         ("messages_sent", stats.messages_sent.load(Ordering::Relaxed) as i64),

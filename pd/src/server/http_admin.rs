@@ -282,7 +282,7 @@ async fn set_scheduler_enabled(State(service): Service, name: &str, enabled: boo
 
 async fn config(State(service): Service) -> ApiResult {
     let leader_state = service.leader_state()?;
-    let mut json = serde_json::to_value(&service.config).unwrap_or_default();
+    let mut json = serde_json::to_value(service.config()).unwrap_or_default();
     json["schedule"] = serde_json::to_value(&*leader_state.scheduling.config()).unwrap_or_default();
     json["replication"] = replication(&leader_state.scheduling.config());
     Ok(Json(json))

@@ -8,10 +8,10 @@ use axum::{Json, Router};
 use rutile_proto::ids::StoreId;
 use serde_json::{Value, json};
 
-use super::PdService;
 use super::http_admin::{self, ApiError, ApiResult};
 use super::join::{self, DESCRIPTION_PATH, JOIN_PATH, NodeDescription};
 use super::nodes::{Admission, HEARTBEAT_PATH, Heartbeat, JoinRequest};
+use super::{PdService, nodes, preference};
 use crate::nodes::NodeRecord;
 
 type Service = State<Arc<PdService>>;
@@ -28,15 +28,15 @@ pub fn router() -> Router<Arc<PdService>> {
 
 fn require_node(service: &PdService) -> Result<(), ApiError> {
     let text = "it is a playground or runs `rutile pd`; only `rutile start` runs nodes";
-    if service.members.is_node { Ok(()) } else { Err(ApiError::BadRequest(text.into())) }
+    if service.roster.members.is_node { Ok(()) } else { Err(ApiError::BadRequest(text.into())) }
 }
 
 async fn describe(State(service): Service) -> Result<Json<NodeDescription>, ApiError> {
     require_node(&service)?;
-    let leader = service.leader_member().map(|leader| leader.name);
-    let identity = Some((service.members.raft_id(), service.config.name.clone()));
+    let leader = service.role.leader_member().map(|leader| leader.name);
+    let identity = Some((service.roster.members.raft_id(), service.config.name.clone()));
     let cluster_id = service.cluster_id();
-    let former_cluster_ids = service.former_cluster_ids();
+    let former_cluster_ids = service.roster.former_cluster_ids();
     Ok(Json(NodeDescription::Member { cluster_id, leader, identity, former_cluster_ids }))
 }
 
@@ -48,7 +48,7 @@ async fn admit(
     let leader_state = service.leader_state()?;
     let reason = match join::describe(&request.address).await {
         Ok(NodeDescription::New { incarnation, .. }) if incarnation == request.incarnation => {
-            return Ok(Json(service.admit_node(&leader_state, request).await?));
+            return Ok(Json(nodes::admit(&service.roster, &leader_state, request).await?));
         }
         Ok(_) => "another node answers there".to_owned(),
         Err(failure) => failure.reason,
@@ -65,7 +65,7 @@ async fn heartbeat(
 ) -> Result<Json<Admission>, ApiError> {
     require_node(&service)?;
     let leader_state = service.leader_state()?;
-    Ok(Json(service.handle_node_heartbeat(&leader_state, heartbeat).await?))
+    Ok(Json(nodes::handle_heartbeat(&service.roster, &leader_state, heartbeat).await?))
 }
 
 /// Lists the nodes, including removed ones that still have to be replaced as voters, and names the preferred one.
@@ -75,7 +75,7 @@ async fn list(State(service): Service) -> ApiResult {
     let voters = service.store.membership().voters;
     let now_ms = service.clock.now_ms();
     let describe = |node: &NodeRecord| {
-        let role = if node.id == service.members.raft_id() {
+        let role = if node.id == service.roster.members.raft_id() {
             "leader"
         } else if voters.contains(&node.id) {
             "voter"
@@ -92,8 +92,8 @@ async fn list(State(service): Service) -> ApiResult {
             "version": node.version,
         })
     };
-    let nodes = service.nodes();
-    let preference = service.stored_preference();
+    let nodes = service.roster.nodes();
+    let preference = preference::stored(&service.store);
     let preferred = nodes
         .iter()
         .find(|node| !node.is_removed && preference.store.if_set() == Some(StoreId(node.store_id)))
@@ -107,11 +107,11 @@ async fn list(State(service): Service) -> ApiResult {
 async fn remove(State(service): Service, Path(id): Path<u64>) -> ApiResult {
     require_node(&service)?;
     let leader_state = service.leader_state()?;
-    let node = service.nodes().into_iter().find(|node| node.id == id && !node.is_removed);
+    let node = service.roster.nodes().into_iter().find(|node| node.id == id && !node.is_removed);
     let node = node.ok_or_else(|| ApiError::NotFound(format!("there is no node {id}")))?;
     match StoreId(node.store_id).if_set() {
         Some(store) => drop(http_admin::decommission(State(service), Path(store)).await?),
-        None if id == service.members.raft_id() => {
+        None if id == service.roster.members.raft_id() => {
             return Err(ApiError::BadRequest(format!("node {id} is still starting")));
         }
         None => leader_state.mark_node_removed(id).await?,

@@ -23,7 +23,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::listener::Listener;
 use super::nodes::{Admission, JoinRequest, NODE_MEMBER_LIST, RECOVERED_WITHOUT_NODE, version};
-use super::{PdService, peers};
+use super::roster::Roster;
+use super::{nodes, peers};
 use crate::error::{Error, Result};
 use crate::members::Members;
 
@@ -285,16 +286,16 @@ async fn request_admission(
 /// Returns `Error::Config` if the data directory is a copy of a running node's, or if `--join` lists a node of
 /// another cluster and none of its own. Returns `Error::Rejected` if this node has been removed, or the cluster
 /// has been recovered without it.
-pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) -> Result<()> {
+pub(super) async fn check_cluster(roster: &Roster, options: &JoinOptions) -> Result<()> {
     // A copy must stop before its introductions divert the original's Raft messages.
-    let id = service.members.raft_id();
-    service.check_not_copied(id, &service.config.name).await.map_err(Error::Config)?;
-    let voters = service.all_members().into_iter().map(|member| member.name);
+    let id = roster.members.raft_id();
+    nodes::check_not_copied(roster, id, &roster.config.name).await.map_err(Error::Config)?;
+    let voters = roster.all_members().into_iter().map(|member| member.name);
     let addresses: BTreeSet<String> = voters.chain(options.addresses.iter().cloned()).collect();
     let addresses: Vec<String> =
-        addresses.into_iter().filter(|address| *address != service.config.name).collect();
+        addresses.into_iter().filter(|address| *address != roster.config.name).collect();
     let probes = join_all(addresses.iter().map(|address| describe(address))).await;
-    let own_id = service.cluster_id();
+    let own_id = roster.cluster_id();
     let mut same = Vec::new();
     let mut conflicts = Vec::new();
     for (address, probe) in addresses.into_iter().zip(probes) {
@@ -317,7 +318,7 @@ pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) ->
         let conflict =
             format!("this data directory belongs to cluster {own_id}, but {}", others.join(" and "));
         // If the list is right, a peer has created a cluster by mistake, and the others may need this node's vote.
-        let peers = service.node_addresses();
+        let peers = roster.node_addresses();
         let is_peer = |address: &String| same.contains(address) || peers.contains(address);
         let is_foreign = |address: &String| conflicts.iter().any(|(foreign, _)| foreign == address);
         if options.addresses.iter().any(is_foreign) && !options.addresses.iter().any(is_peer) {
@@ -325,7 +326,7 @@ pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) ->
         }
         tracing::warn!("{conflict}; correct --join, or stop that node if it created a cluster by mistake");
     }
-    peers::check_accepted_by_peers(service, same).await
+    peers::check_accepted_by_peers(roster, same).await
 }
 
 #[cfg(test)]

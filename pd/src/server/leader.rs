@@ -3,23 +3,27 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
+use rutile_base::clock::SteadyClock;
 use rutile_base::supervisor;
-use rutile_proto::liveness::Keeper;
+use rutile_proto::liveness::{Keeper, STALL_SUSPECTED};
+use rutile_proto::pdpb::Member;
 use tokio::task::JoinHandle;
+use tonic::Status;
 
-use super::PdService;
+use super::clock::Timekeeper;
+use super::roster::Roster;
 use super::scheduling::Coordinator;
+use super::{nodes, release, scheduling, zones};
 use crate::cluster::RaftCluster;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::gc_safe_point::SafePoints;
 use crate::id_alloc::IdAllocator;
 use crate::lease::Leases;
-use crate::members::{MemberRecord, RECORD_PREFIX};
-use crate::replicated::command::SystemBatch;
+use crate::metrics::Metrics;
 use crate::replicated::{Leadership, ReplicatedStore};
 use crate::schedule::affinity::Affinity;
-use prost::Message as _;
+use crate::tso::Tso;
 
 /// The state of the PD leader for one term.
 pub struct LeaderState {
@@ -35,6 +39,8 @@ pub struct LeaderState {
     pub leases: Arc<Leases>,
     /// The liveness leases of the SQL servers.
     pub liveness: Mutex<Keeper>,
+    /// The clock of heartbeats and operators.
+    pub clock: Arc<SteadyClock>,
     /// The start of the term.
     pub since: Instant,
     /// Scheduling configuration and operators.
@@ -75,15 +81,68 @@ impl Drop for LeaderState {
     }
 }
 
-impl PdService {
+/// Takes up and lays down the leader's role, as Raft elects and deposes this member.
+pub(super) struct LeaderRole {
+    roster: Arc<Roster>,
+    /// The store handle without a term binding, from which each term gets its own.
+    store: Arc<ReplicatedStore>,
+    tso: Arc<Tso>,
+    timekeeper: Arc<Timekeeper>,
+    clock: Arc<SteadyClock>,
+    metrics: Arc<Metrics>,
+    /// Set while this member is the leader.
+    state: RwLock<Option<Arc<LeaderState>>>,
+}
+
+impl LeaderRole {
+    pub fn new(
+        roster: Arc<Roster>,
+        tso: Arc<Tso>,
+        timekeeper: Arc<Timekeeper>,
+        clock: Arc<SteadyClock>,
+        metrics: Arc<Metrics>,
+    ) -> LeaderRole {
+        let store = roster.store.clone();
+        LeaderRole { roster, store, tso, timekeeper, clock, metrics, state: RwLock::default() }
+    }
+
+    /// Returns the leader state, or the "not leader" status that clients recognize.
+    pub fn state(&self) -> std::result::Result<Arc<LeaderState>, Status> {
+        let state = self.state.read().clone().filter(|leading| leading.is_valid());
+        state.ok_or_else(|| Error::NotLeader.into())
+    }
+
+    /// Returns whether this member is the serving leader.
+    pub fn is_leader(&self) -> bool {
+        self.state.read().as_ref().is_some_and(|state| state.is_valid())
+    }
+
+    /// Returns the term in which this member is the serving leader, if it is.
+    pub fn term(&self) -> Option<u64> {
+        self.state().ok().map(|state| state.store.bound_term())
+    }
+
+    /// Returns the leader, if it is known.
+    pub fn leader_member(&self) -> Option<Member> {
+        let leader = self.store.leadership().leader;
+        // A stalled leader cannot learn that it has been replaced, but it does lose its lease.
+        if leader == self.roster.members.raft_id()
+            && self.store.stalled_for() >= STALL_SUSPECTED
+            && !self.is_leader()
+        {
+            return None;
+        }
+        self.roster.describe_by_raft_id(leader)
+    }
+
     /// Starts serving as the leader of `term`.
-    pub(super) async fn become_leader(self: &Arc<Self>, term: u64) -> Result<()> {
-        let now = self.agree_on_time(term).await?;
-        self.check_own_release()?;
+    pub async fn become_leader(&self, term: u64) -> Result<()> {
+        let now = self.timekeeper.agree_on_time(term).await?;
+        release::check_own(&self.store)?;
         self.clock.set(&now);
         let store = self.store.in_term(term);
         let cluster = RaftCluster::open(store.clone(), self.clock.now_ms()).await?;
-        self.record_members(&store).await?;
+        self.roster.record_members(&store).await?;
         let leases = Leases::open(store.clone());
         let tasks = vec![
             supervisor::spawn("pd-flush", cluster.clone().run_flush()),
@@ -94,9 +153,14 @@ impl PdService {
             ids: IdAllocator::open(store.clone()),
             safe_points: SafePoints::new(store.clone()),
             store,
-            scheduling: Coordinator::open(&self.store, self.initial_schedule_config(), affinity),
+            scheduling: Coordinator::open(
+                &self.store,
+                scheduling::initial_config(&self.roster.config),
+                affinity,
+            ),
             cluster,
             leases,
+            clock: self.clock.clone(),
             liveness: Mutex::default(),
             since: Instant::now(),
             release_lock: Default::default(),
@@ -105,24 +169,30 @@ impl PdService {
         };
         self.tso.activate(term, now).await?;
         let leader_state = Arc::new(leader_state);
-        if self.members.is_node {
-            self.register_first_node(&leader_state).await?;
-            let nodes = supervisor::spawn("pd-nodes", self.clone().run_node_management(leader_state.clone()));
-            leader_state.tasks.lock().push(nodes);
+        if self.roster.members.is_node {
+            nodes::register_first_node(&self.roster, &leader_state).await?;
+            let nodes_task = supervisor::spawn(
+                "pd-nodes",
+                nodes::run_management(self.roster.clone(), leader_state.clone()),
+            );
+            leader_state.tasks.lock().push(nodes_task);
         }
-        let schedulers =
-            supervisor::spawn("pd-schedulers", self.clone().run_schedulers(leader_state.clone()));
+        let schedulers = supervisor::spawn(
+            "pd-schedulers",
+            scheduling::run_schedulers(self.roster.clone(), self.metrics.clone(), leader_state.clone()),
+        );
         leader_state.tasks.lock().push(schedulers);
-        let zones = supervisor::spawn("pd-zones", self.clone().run_zone_check(leader_state.clone()));
-        leader_state.tasks.lock().push(zones);
-        *self.leader_state.write() = Some(leader_state);
+        let zones_task =
+            supervisor::spawn("pd-zones", zones::run_zone_check(self.roster.clone(), leader_state.clone()));
+        leader_state.tasks.lock().push(zones_task);
+        *self.state.write() = Some(leader_state);
         Ok(())
     }
 
     /// Stops serving as the leader.
-    pub(super) fn step_down(&self) -> Option<Arc<LeaderState>> {
+    pub fn step_down(&self) -> Option<Arc<LeaderState>> {
         self.tso.deactivate();
-        let leader_state = self.leader_state.write().take();
+        let leader_state = self.state.write().take();
         if let Some(state) = &leader_state {
             state.stop();
         }
@@ -130,7 +200,7 @@ impl PdService {
     }
 
     /// Watches Raft leadership and serves while this member is the leader. Runs until dropped.
-    pub(super) async fn run_leader_loop(self: Arc<Self>) {
+    pub async fn run(self: Arc<Self>) {
         let mut leadership = self.store.watch_leadership();
         let mut leader_term = 0;
         loop {
@@ -158,56 +228,13 @@ impl PdService {
             }
             tokio::select! {
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = self.introduced.notified(), if leader_term != 0 => {
+                () = self.roster.wait_for_introduction(), if leader_term != 0 => {
                     let store = self.store.in_term(leader_term);
-                    if let Err(error) = self.record_members(&store).await {
+                    if let Err(error) = self.roster.record_members(&store).await {
                         tracing::debug!(%error, "failed to record the members");
                     }
                 }
             }
         }
-    }
-
-    /// Persists the members' introductions that differ from their stored records.
-    async fn record_members(&self, store: &ReplicatedStore) -> Result<()> {
-        if self.members.is_node {
-            return Ok(());
-        }
-        let mut batch = SystemBatch::default();
-        let mut introductions = self.introductions.lock().clone();
-        introductions.insert(self.members.local().name.clone(), self.introduction());
-        for (name, introduction) in introductions {
-            let key = [RECORD_PREFIX, name.as_bytes()].concat();
-            let record = MemberRecord {
-                incarnation: introduction.incarnation,
-                client_url: introduction.client_url,
-                version: introduction.version,
-                successor_id: introduction.successor_id,
-                peer_url: introduction.peer_url,
-            };
-            let stored = self.member_record(&name);
-            if stored.as_ref() == Some(&record) {
-                continue;
-            }
-            if stored.is_some_and(|existing| !existing.admits(record.incarnation, record.successor_id))
-                && self.members.is_multi_member()
-            {
-                continue; // This member is rejected when it next introduces itself.
-            }
-            batch = batch.put(key, record.encode_to_vec());
-        }
-        if !batch.puts.is_empty() {
-            store.write_system(batch).await?;
-        }
-        let records = self.members.peers().filter_map(|member| self.member_record(&member.name));
-        store
-            .set_successors(
-                records
-                    .filter(|record| record.incarnation != 0 && record.successor_id != 0)
-                    .map(|record| record.successor_id)
-                    .collect(),
-            )
-            .await;
-        Ok(())
     }
 }

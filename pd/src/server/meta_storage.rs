@@ -13,10 +13,11 @@ use rutile_proto::resource_manager::resource_manager_server::ResourceManager;
 use rutile_proto::resource_manager::*;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{PdService, watch};
+use super::etcd_api::EtcdService;
+use super::watch;
 
 /// Implements the meta storage and resource manager gRPC services.
-pub struct MetaStorageApi(pub Arc<PdService>);
+pub struct MetaStorageApi(pub(super) Arc<EtcdService>);
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -34,7 +35,7 @@ impl MetaStorage for MetaStorageApi {
         let GetRequest { key, range_end, limit, revision, .. } = request.into_inner();
         let response = self
             .0
-            .etcd_range(etcd::RangeRequest { key, range_end, limit, revision, ..Default::default() })
+            .range(etcd::RangeRequest { key, range_end, limit, revision, ..Default::default() })
             .await?;
         Ok(Response::new(GetResponse {
             header: header(response.header, None),
@@ -47,13 +48,13 @@ impl MetaStorage for MetaStorageApi {
     async fn put(&self, request: Request<PutRequest>) -> RpcResult<PutResponse> {
         let PutRequest { key, value, lease, prev_kv, .. } = request.into_inner();
         let response =
-            self.0.etcd_put(etcd::PutRequest { key, value, lease, prev_kv, ..Default::default() }).await?;
+            self.0.put(etcd::PutRequest { key, value, lease, prev_kv, ..Default::default() }).await?;
         Ok(Response::new(PutResponse { header: header(response.header, None), prev_kv: response.prev_kv }))
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> RpcResult<DeleteResponse> {
         let DeleteRequest { key, range_end, prev_kv, .. } = request.into_inner();
-        let response = self.0.etcd_delete_range(etcd::DeleteRangeRequest { key, range_end, prev_kv }).await?;
+        let response = self.0.delete_range(etcd::DeleteRangeRequest { key, range_end, prev_kv }).await?;
         Ok(Response::new(DeleteResponse {
             header: header(response.header, None),
             deleted: response.deleted,

@@ -17,6 +17,7 @@ mod join;
 mod leader;
 mod listener;
 mod meta_storage;
+mod node_heartbeat;
 mod nodes;
 mod peers;
 mod preference;
@@ -26,6 +27,7 @@ pub mod recover;
 mod regions;
 mod rejoin;
 mod release;
+mod roster;
 mod scheduling;
 mod service;
 mod watch;
@@ -34,18 +36,21 @@ mod zones;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use rutile_base::clock::{Reading, SteadyClock};
+use rutile_base::clock::SteadyClock;
 use rutile_base::supervisor;
 use rutile_encryption::DataKey;
 use rutile_health::Registration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-use crate::cluster::CLUSTER_ID_KEY;
+use self::clock::Timekeeper;
+use self::leader::LeaderRole;
+use self::node_heartbeat::HeartbeatSender;
+use self::roster::Roster;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::members::Members;
@@ -108,12 +113,13 @@ impl Server {
             };
             let server = Self::open(config, members, log, lock).await?;
             let service = &server.service;
-            if service.members.is_multi_member() {
-                let urls = service.members.peers().map(|member| service.peer_url(member)).collect();
-                peers::check_accepted_by_peers(service, urls).await?;
+            if service.roster.members.is_multi_member() {
+                let urls =
+                    service.roster.members.peers().map(|member| service.roster.peer_url(member)).collect();
+                peers::check_accepted_by_peers(&service.roster, urls).await?;
                 server.run_group();
             } else {
-                service.become_leader(service.store.leadership().term).await?;
+                service.role.become_leader(service.store.leadership().term).await?;
             }
             Ok(server)
         })
@@ -154,10 +160,10 @@ impl Server {
                 opened => opened?,
             };
             let server = Self::open(config, members, log, lock).await?;
-            if is_new && server.service.members.joined_cluster_id == 0 {
-                server.service.founding_peers.lock().clone_from(&options.addresses);
+            if is_new && server.service.roster.members.joined_cluster_id == 0 {
+                server.service.roster.founding_peers.lock().clone_from(&options.addresses);
             }
-            join::check_cluster(&server.service, &options).await?;
+            join::check_cluster(&server.service.roster, &options).await?;
             server.run_group();
             server.serve(share_listener()?).await?;
             Ok(server)
@@ -168,35 +174,35 @@ impl Server {
     async fn open(config: Config, members: Members, log: OpenedLog, lock: File) -> Result<Self> {
         let OpenedLog { store, inbox, queues } = log;
         let store = Arc::new(store);
-        // A recovery changes the id, so the one that the member joined counts only until it has the state.
-        let cluster_id = match store.system_get_u64(CLUSTER_ID_KEY) {
-            0 => members.joined_cluster_id,
-            stored => stored,
-        };
+        let tso = Tso::new(store.clone(), config.tso_window.as_ms());
+        let state_files = files::read_state_files(&config.data_dir)?;
+        let metrics = Arc::new(Metrics::new().map_err(|e| Error::Config(e.to_string()))?);
+        let config = Arc::new(config);
+        let clock = Arc::new(SteadyClock::default());
+        let roster = Arc::new(Roster::new(config.clone(), members, store.clone()));
+        let timekeeper = Arc::new(Timekeeper::new(roster.clone(), tso.clone()));
+        let role =
+            LeaderRole::new(roster.clone(), tso.clone(), timekeeper.clone(), clock.clone(), metrics.clone());
+        let role = Arc::new(role);
         let service = Arc::new(PdService {
-            tso: Tso::new(store.clone(), config.tso_window.as_ms()),
-            cluster_id: cluster_id.into(),
-            state_files: files::read_state_files(&config.data_dir)?,
+            heartbeats: HeartbeatSender::new(roster.clone(), role.clone()),
             config,
-            members,
+            roster,
+            role: role.clone(),
             store,
-            leader_state: Default::default(),
-            introductions: Default::default(),
-            introduced: Default::default(),
+            tso,
+            state_files,
             channels: Default::default(),
-            metrics: Metrics::new().map_err(|e| Error::Config(e.to_string()))?,
-            clock: SteadyClock::default(),
-            founding_peers: Mutex::default(),
-            preference_lease: Mutex::default(),
-            clock_floor: Mutex::new(Reading::at(Instant::now(), 0)),
+            metrics,
+            clock,
         });
         service.check_own_release()?;
-        service.check_stores_stopped().await?;
+        release::check_stores_stopped(&service.store).await?;
         files::repair_state_files(&service).await;
         let rewrites = supervisor::spawn("pd-files", files::run_rewrites(Arc::downgrade(&service)));
-        let polls = supervisor::spawn("pd-clock", service.clone().run_clock());
+        let polls = supervisor::spawn("pd-clock", timekeeper.run(move || role.term()));
         Ok(Server {
-            _findings: health::register(&service),
+            _findings: health::register(&service.store),
             service,
             inbox,
             queues: Mutex::new(Some(queues)),
@@ -212,9 +218,9 @@ impl Server {
         self.tasks.lock().extend([
             supervisor::spawn(
                 "pd-senders",
-                peers::run_senders(self.service.clone(), self.inbox.clone(), queues),
+                peers::run_senders(self.service.roster.clone(), self.inbox.clone(), queues),
             ),
-            supervisor::spawn("pd-leader", self.service.clone().run_leader_loop()),
+            supervisor::spawn("pd-leader", self.service.role.clone().run()),
         ]);
     }
 
@@ -233,9 +239,9 @@ impl Server {
         Box::pin(async move {
             let address = listener.local_addr().map_err(Error::io("client address"))?;
             let mut router = grpc::router(self.service.clone());
-            if self.service.members.is_node {
+            if self.service.roster.members.is_node {
                 router = router
-                    .merge(peers::router(self.service.clone(), self.inbox.clone()))
+                    .merge(peers::router(self.service.roster.clone(), self.inbox.clone()))
                     .merge(rutile_net::relay::router());
             }
             let listener = Listener::for_clients(listener, router, self.service.clone());
@@ -252,8 +258,8 @@ impl Server {
     pub fn serve_peers(&self, listener: TcpListener) -> BoxFuture<'_, Result<SocketAddr>> {
         Box::pin(async move {
             let address = listener.local_addr().map_err(Error::io("peer address"))?;
-            let router =
-                peers::router(self.service.clone(), self.inbox.clone()).merge(rutile_net::Vitals::router());
+            let router = peers::router(self.service.roster.clone(), self.inbox.clone())
+                .merge(rutile_net::Vitals::router());
             self.listeners.lock().await.push(Listener::for_members(listener, router));
             Ok(address)
         })
@@ -289,7 +295,7 @@ impl Server {
         for task in std::mem::take(&mut *self.tasks.lock()) {
             task.abort();
         }
-        drop(service.step_down());
+        drop(service.role.step_down());
         let store = service.store.clone();
         if tokio::task::spawn_blocking(move || store.shutdown()).await.is_err() {
             tracing::error!("stopping the log failed");

@@ -26,9 +26,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::PdService;
 use super::nodes::{BEYOND_ANY_LOG, NODE_MEMBER_LIST, version};
-use crate::config::{Config, Member};
+use super::roster::Roster;
+use crate::config::Config;
 use crate::error::Error;
 use crate::members::Members;
 use crate::replicated::{Inbox, MEMBER_SLOTS, PeerTransport};
@@ -93,25 +93,25 @@ impl PeerTransport for GrpcPeerTransport {
 }
 
 /// Runs a sender for each queue that the transport opens. Runs until dropped or the transport is closed.
-pub async fn run_senders(service: Arc<PdService>, inbox: Inbox, mut opened: OpenedQueues) {
+pub(super) async fn run_senders(roster: Arc<Roster>, inbox: Inbox, mut opened: OpenedQueues) {
     let mut senders = tokio::task::JoinSet::new();
     while let Some((raft_id, queue)) = opened.recv().await {
         while senders.try_join_next().is_some() {}
         senders
-            .spawn(supervisor::task("pd-sender", run_sender(service.clone(), inbox.clone(), raft_id, queue)));
+            .spawn(supervisor::task("pd-sender", run_sender(roster.clone(), inbox.clone(), raft_id, queue)));
     }
 }
 
 /// Sends a member's queued messages, reconnecting as needed, until the queue closes or the member is removed.
-async fn run_sender(service: Arc<PdService>, inbox: Inbox, raft_id: u64, mut queue: mpsc::Receiver<Message>) {
+async fn run_sender(roster: Arc<Roster>, inbox: Inbox, raft_id: u64, mut queue: mpsc::Receiver<Message>) {
     let mut rejected_at: Option<tokio::time::Instant> = None;
-    while let Some((current_id, url)) = service.locate_peer(raft_id) {
-        let error = match run_connection(&service, &inbox, current_id, &url, &mut queue).await {
+    while let Some((current_id, url)) = roster.locate_peer(raft_id) {
+        let error = match run_connection(&roster, &inbox, current_id, &url, &mut queue).await {
             Ok(()) => return,
             Err(status) => status,
         };
         inbox.report_unreachable(current_id);
-        service.forget_node_introduction(current_id);
+        roster.forget_node_introduction(current_id);
         if error.code() == Code::FailedPrecondition
             && rejected_at.is_none_or(|at| at.elapsed() > REJECTION_LOG_INTERVAL)
         {
@@ -141,20 +141,20 @@ async fn report_dropped(inbox: &Inbox, message: &Message) {
 
 /// Sends messages over one connection. Returns `Ok` when the queue closes.
 async fn run_connection(
-    service: &Arc<PdService>,
+    roster: &Arc<Roster>,
     inbox: &Inbox,
     raft_id: u64,
     url: &str,
     queue: &mut mpsc::Receiver<Message>,
 ) -> Result<(), Status> {
     let mut client = PeerClient::new(connect(url).await?);
-    let response = client.introduce(service.introduction()).await?.into_inner();
+    let response = client.introduce(roster.introduction()).await?.into_inner();
     let compatible = Release::from_member_version(&response.version).check_compatible(&response.name);
     compatible.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
-    service.check_introduction(&response)?;
-    service.check_not_outdated(&response).await?;
-    let is_other_node = service.members.is_node && response.successor_id != raft_id;
-    service.record_introduction(response);
+    roster.check_introduction(&response)?;
+    roster.check_not_outdated(&response).await?;
+    let is_other_node = roster.members.is_node && response.successor_id != raft_id;
+    roster.record_introduction(response);
     if is_other_node {
         return Err(Status::unavailable("another node has this address"));
     }
@@ -162,7 +162,7 @@ async fn run_connection(
     let mut stream_client = client.clone();
     let mut ended =
         tokio::spawn(async move { stream_client.messages(ReceiverStream::new(receiver)).await.map(drop) });
-    let first = Chunk { from: Some(service.introduction_to(raft_id)), ..Default::default() };
+    let first = Chunk { from: Some(roster.introduction_to(raft_id)), ..Default::default() };
     drop(chunks.send(first).await);
     loop {
         tokio::select! {
@@ -175,7 +175,7 @@ async fn run_connection(
             message = queue.recv() => {
                 let Some(message) = message else { return Ok(()) };
                 if message.get_msg_type() == MessageType::MsgSnapshot {
-                    tokio::spawn(send_snapshot(service.clone(), inbox.clone(), message.to, client.clone(), message));
+                    tokio::spawn(send_snapshot(roster.clone(), inbox.clone(), message.to, client.clone(), message));
                     continue;
                 }
                 for chunk in into_chunks(&message) {
@@ -189,13 +189,13 @@ async fn run_connection(
 }
 
 async fn send_snapshot(
-    service: Arc<PdService>,
+    roster: Arc<Roster>,
     inbox: Inbox,
     raft_id: u64,
     mut client: PeerClient<Channel>,
     message: Message,
 ) {
-    let first = Chunk { from: Some(service.introduction_to(raft_id)), ..Default::default() };
+    let first = Chunk { from: Some(roster.introduction_to(raft_id)), ..Default::default() };
     let chunks = futures::stream::iter(std::iter::once(first).chain(into_chunks(&message)));
     let sent = client.messages(chunks).await;
     if let Err(status) = &sent {
@@ -230,12 +230,12 @@ async fn connect(url: &str) -> Result<Channel, Status> {
 ///
 /// Returns the first rejection, `Error::Incompatible` if a member runs an incompatible release, or `Error::Outdated`.
 /// Unreachable members are ignored.
-pub async fn check_accepted_by_peers(service: &PdService, urls: Vec<String>) -> Result<(), Error> {
+pub(super) async fn check_accepted_by_peers(roster: &Roster, urls: Vec<String>) -> Result<(), Error> {
     let check = |url: String| async move {
-        let Some(other) = introduce_at(url, service.introduction()).await? else { return Ok(()) };
-        service.check_introduction(&other).map_err(|status| rejection(&status))?;
-        service.check_not_outdated(&other).await?;
-        service.record_introduction(other);
+        let Some(other) = introduce_at(url, roster.introduction()).await? else { return Ok(()) };
+        roster.check_introduction(&other).map_err(|status| rejection(&status))?;
+        roster.check_not_outdated(&other).await?;
+        roster.record_introduction(other);
         Ok::<(), Error>(())
     };
     futures::future::join_all(urls.into_iter().map(check)).await.into_iter().collect()
@@ -280,8 +280,8 @@ pub(super) fn local_introduction(config: &Config, members: &Members, cluster_id:
 }
 
 /// Builds the routes that the other members call.
-pub fn router(service: Arc<PdService>, inbox: Inbox) -> axum::Router {
-    peer_routes(PeerApi { service, inbox })
+pub(super) fn router(roster: Arc<Roster>, inbox: Inbox) -> axum::Router {
+    peer_routes(PeerApi { roster, inbox })
 }
 
 /// Builds routes without a fallback, so that they can be merged with others.
@@ -291,7 +291,7 @@ pub(super) fn peer_routes(api: impl Peer) -> axum::Router {
 }
 
 struct PeerApi {
-    service: Arc<PdService>,
+    roster: Arc<Roster>,
     inbox: Inbox,
 }
 
@@ -299,13 +299,13 @@ struct PeerApi {
 impl Peer for PeerApi {
     async fn introduce(&self, request: Request<Introduction>) -> Result<Response<Introduction>, Status> {
         let other = request.into_inner();
-        let id = self.service.raft_id_of_introduction(&other);
-        let mut response = self.service.introduction_to(id);
-        if other.cluster_id == response.cluster_id && self.service.has_rejoined(id, other.incarnation) {
+        let id = self.roster.raft_id_of_introduction(&other);
+        let mut response = self.roster.introduction_to(id);
+        if other.cluster_id == response.cluster_id && self.roster.has_rejoined(id, other.incarnation) {
             response.receiver_index = BEYOND_ANY_LOG;
         } else {
-            self.service.check_introduction(&other)?;
-            self.service.record_introduction(other);
+            self.roster.check_introduction(&other)?;
+            self.roster.record_introduction(other);
         }
         Ok(Response::new(response))
     }
@@ -315,9 +315,9 @@ impl Peer for PeerApi {
         let first = chunks.next().await.ok_or_else(|| Status::invalid_argument("an empty stream"))??;
         let from =
             first.from.ok_or_else(|| Status::invalid_argument("the sender did not introduce itself"))?;
-        self.service.check_introduction(&from)?;
-        self.service.check_not_outdated(&from).await?;
-        let sender = self.service.raft_id_of_introduction(&from);
+        self.roster.check_introduction(&from)?;
+        self.roster.check_not_outdated(&from).await?;
+        let sender = self.roster.raft_id_of_introduction(&from);
         let mut data = Vec::new();
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk?;
@@ -339,83 +339,5 @@ impl Peer for PeerApi {
             self.inbox.step(message);
         }
         Ok(Response::new(Done {}))
-    }
-}
-
-impl PdService {
-    /// Returns this member's identity, as sent to the other members.
-    pub(super) fn introduction(&self) -> Introduction {
-        local_introduction(&self.config, &self.members, self.cluster_id())
-    }
-
-    /// Returns this member's identity, and how far the member with this Raft id has acknowledged the log.
-    fn introduction_to(&self, receiver_id: u64) -> Introduction {
-        Introduction {
-            receiver_id,
-            receiver_index: self.store.acknowledged_index(receiver_id),
-            ..self.introduction()
-        }
-    }
-
-    fn raft_id_of_introduction(&self, other: &Introduction) -> u64 {
-        let member = self.members.all().iter().find(|member| member.name == other.name);
-        member.map_or(0, |member| member.raft_id).max(other.successor_id)
-    }
-
-    /// Retires this member if it lacks entries that it has acknowledged. The introduction must have been checked,
-    /// because a foreign or removed member is not to be believed.
-    async fn check_not_outdated(&self, other: &Introduction) -> Result<(), Error> {
-        if other.receiver_id != self.members.raft_id() {
-            return Ok(());
-        }
-        self.store.check_acknowledged(other.receiver_index).await
-    }
-
-    pub(super) fn check_introduction(&self, other: &Introduction) -> Result<(), Status> {
-        let checked = if self.members.is_node {
-            self.check_node_introduction(other)
-        } else {
-            self.members.check(other, self.cluster_id(), self.member_record(&other.name).as_ref())
-        };
-        let release = Release::parse(&other.version);
-        checked
-            .and_then(|()| release.map_or(Ok(()), |release| self.check_release(release)))
-            .map_err(Status::failed_precondition)
-    }
-
-    /// Returns the current Raft id and the peer URL of the member that has a send queue, unless it is unknown.
-    fn locate_peer(&self, queue_id: u64) -> Option<(u64, String)> {
-        if self.members.is_node {
-            return Some((queue_id, self.node_address(queue_id)?));
-        }
-        let member = self.members.by_raft_id(queue_id)?;
-        let successor_id = self.member_record(&member.name).map_or(0, |record| record.successor_id);
-        Some((successor_id.max(queue_id), self.peer_url(member)))
-    }
-
-    /// Returns a member's peer URL. A replacement member may have a different URL from the configured one.
-    pub(super) fn peer_url(&self, member: &Member) -> String {
-        let introduced = self
-            .introductions
-            .lock()
-            .get(&member.name)
-            .map(|introduction| (introduction.successor_id, introduction.peer_url.clone()));
-        let stored = self.member_record(&member.name).map(|record| (record.successor_id, record.peer_url));
-        introduced
-            .max(stored)
-            .filter(|(successor_id, _)| *successor_id != 0)
-            .map_or_else(|| member.peer_url.clone(), |(_, url)| url)
-    }
-
-    pub(super) fn record_introduction(&self, other: Introduction) {
-        let other = Introduction { receiver_id: 0, receiver_index: 0, ..other };
-        let mut introductions = self.introductions.lock();
-        if introductions.get(&other.name) != Some(&other) {
-            // The name of a node is its address, which may have changed.
-            introductions
-                .retain(|_, known| !self.members.is_node || known.successor_id != other.successor_id);
-            introductions.insert(other.name.clone(), other);
-            self.introduced.notify_one();
-        }
     }
 }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::PdService;
 use super::http_admin::ApiError;
+use super::roster::Roster;
 use crate::nodes::NodeRecord;
 use crate::replicated::command::SystemBatch;
 
@@ -29,7 +30,7 @@ pub(super) async fn observe(State(service): State<Arc<PdService>>) -> Result<Jso
     }
     let target = service.store.stats().applied_index.load(Ordering::Relaxed);
     loop {
-        let progress = service.progress_towards(target);
+        let progress = progress_towards(&service.roster, target);
         if progress.members.iter().all(|member| !member.is_behind) || Instant::now() >= deadline {
             return if leader_state.is_valid() { Ok(Json(progress)) } else { Err(ApiError::NotLeader) };
         }
@@ -37,30 +38,28 @@ pub(super) async fn observe(State(service): State<Arc<PdService>>) -> Result<Jso
     }
 }
 
-impl PdService {
-    /// Describes all members. Those that lack the entry at index `target` are behind.
-    fn progress_towards(&self, target: u64) -> PdProgress {
-        let group = self.store.membership();
-        let matched = self.store.stats().matched.lock().clone();
-        let reached: BTreeSet<u64> =
-            matched.into_iter().filter(|(_, index)| *index >= target).map(|(id, _)| id).collect();
-        let describe = |id: &u64| {
-            let record = NodeRecord::get(&self.store.read(), *id).filter(|_| self.members.is_node);
-            let configured = self.members.by_raft_id(*id).filter(|_| !self.members.is_node);
-            let name = record.as_ref().map(|node| &node.address).or(configured.map(|member| &member.name));
-            MemberProgress {
-                name: name.cloned().unwrap_or_default(),
-                node: record
-                    .as_ref()
-                    .filter(|node| !node.is_removed)
-                    .map(|node| (node.id, StoreId(node.store_id))),
-                is_voter: group.voters.contains(id),
-                is_behind: !reached.contains(id),
-            }
-        };
-        PdProgress {
-            members: group.voters.union(&group.learners).map(describe).collect(),
-            is_changing: group.is_changing,
+/// Describes all members. Those that lack the entry at index `target` are behind.
+fn progress_towards(roster: &Roster, target: u64) -> PdProgress {
+    let group = roster.store.membership();
+    let matched = roster.store.stats().matched.lock().clone();
+    let reached: BTreeSet<u64> =
+        matched.into_iter().filter(|(_, index)| *index >= target).map(|(id, _)| id).collect();
+    let describe = |id: &u64| {
+        let record = NodeRecord::get(&roster.store.read(), *id).filter(|_| roster.members.is_node);
+        let configured = roster.members.by_raft_id(*id).filter(|_| !roster.members.is_node);
+        let name = record.as_ref().map(|node| &node.address).or(configured.map(|member| &member.name));
+        MemberProgress {
+            name: name.cloned().unwrap_or_default(),
+            node: record
+                .as_ref()
+                .filter(|node| !node.is_removed)
+                .map(|node| (node.id, StoreId(node.store_id))),
+            is_voter: group.voters.contains(id),
+            is_behind: !reached.contains(id),
         }
+    };
+    PdProgress {
+        members: group.voters.union(&group.learners).map(describe).collect(),
+        is_changing: group.is_changing,
     }
 }

@@ -116,6 +116,6 @@ pub(super) async fn remove_retired_logs(service: &Weak<PdService>) {
 
 fn is_member(service: &PdService) -> bool {
     let group = service.store.membership();
-    let id = service.members.raft_id();
+    let id = service.roster.members.raft_id();
     group.voters.contains(&id) || group.learners.contains(&id)
 }

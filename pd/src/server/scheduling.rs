@@ -17,12 +17,15 @@ use rutile_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
 use tokio::sync::{Notify, mpsc};
 use tonic::Status;
 
-use super::PdService;
 use super::leader::LeaderState;
+use super::roster::Roster;
+use super::{PdService, header, preference};
 use crate::cluster::ClusterState;
 use crate::cluster::region_tree::RegionInfo;
+use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::id_alloc::IdAllocator;
+use crate::metrics::Metrics;
 use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
 use crate::schedule::affinity::Affinity;
@@ -90,10 +93,10 @@ impl Coordinator {
     }
 
     /// Sends each response to the store of its target peer.
-    fn dispatch(&self, responses: Vec<RegionHeartbeatResponse>, service: &PdService) {
+    fn dispatch(&self, responses: Vec<RegionHeartbeatResponse>, cluster_id: u64) {
         let mut streams = self.streams.lock();
         for mut response in responses {
-            response.header = service.ok_header();
+            response.header = header::ok(cluster_id);
             let Some(store) = response.target_peer.map(|peer| peer.store_id()) else { continue };
             if let Some(stream) = streams.get(&store)
                 && let Err(mpsc::error::TrySendError::Closed(_)) = stream.try_send(response)
@@ -263,62 +266,67 @@ async fn new_ids(ids: &IdAllocator, count: u64) -> Result<std::ops::RangeInclusi
     Ok(last + 1 - count..=last)
 }
 
+/// Returns the scheduling configuration to use if none is stored.
+pub(super) fn initial_config(config: &Config) -> ScheduleConfig {
+    ScheduleConfig {
+        max_replicas: config.replicas_max,
+        store_disconnected: config.store_disconnected.max(ReadableDuration::ms(1000)),
+        ..ScheduleConfig::default()
+    }
+}
+
+/// Runs scheduling rounds while this member is the leader. Runs until dropped.
+pub(super) async fn run_schedulers(
+    roster: Arc<Roster>,
+    metrics: Arc<Metrics>,
+    leader_state: Arc<LeaderState>,
+) {
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(SCHEDULE_INTERVAL) => {}
+            () = leader_state.scheduling.wake.notified() => {}
+        }
+        // The next leader would have the same input, so a panic must not end the process.
+        if leader_state.is_valid()
+            && AssertUnwindSafe(schedule_once(&roster, &metrics, &leader_state)).catch_unwind().await.is_err()
+        {
+            tracing::error!("a scheduling round panicked");
+            tokio::time::sleep(PANIC_BACKOFF).await;
+        }
+    }
+}
+
+async fn schedule_once(roster: &Roster, metrics: &Metrics, leader_state: &LeaderState) {
+    let now_ms = leader_state.clock.now_ms();
+    let unavailable: Vec<StoreId> = leader_state.with_view(now_ms, |cluster, _| {
+        let stores = cluster.stores.values().filter(|store| store.health != StoreHealth::Up);
+        stores.map(|store| store.id).collect()
+    });
+    leader_state.scheduling.controller.lock().cancel_for_stores(&unavailable);
+    let begin = std::time::Instant::now();
+    let has_one_store =
+        leader_state.cluster.view().stores.iter().filter(|store| !store.is_tombstone()).count() < 2;
+    let preferences = preference::leader_preferences(roster, leader_state, now_ms);
+    let mut proposals = leader_state.propose(preferences, now_ms);
+    proposals.retain(|proposal| !has_one_store || proposal.kind == OperatorKind::Merge);
+    for proposal in proposals {
+        if let Err(error) = leader_state.start_proposal(&proposal, proposal.reason, now_ms).await {
+            tracing::debug!(%proposal, %error, "proposal rejected");
+        }
+    }
+    metrics.schedule_seconds.observe(begin.elapsed().as_secs_f64());
+    if let Err(error) = leader_state.bury_empty_stores(now_ms).await {
+        tracing::warn!(%error, "failed to mark an empty store as a tombstone");
+    }
+    let responses = {
+        // Lock order: cluster metadata first, then the controller.
+        let view = leader_state.cluster.view();
+        leader_state.scheduling.controller.lock().tick(&view.regions, now_ms)
+    };
+    leader_state.scheduling.dispatch(responses, roster.cluster_id());
+}
+
 impl PdService {
-    /// Returns the scheduling configuration to use if none is stored.
-    pub(super) fn initial_schedule_config(&self) -> ScheduleConfig {
-        ScheduleConfig {
-            max_replicas: self.config.replicas_max,
-            store_disconnected: self.config.store_disconnected.max(ReadableDuration::ms(1000)),
-            ..ScheduleConfig::default()
-        }
-    }
-
-    /// Runs scheduling rounds while this member is the leader. Runs until dropped.
-    pub(super) async fn run_schedulers(self: Arc<Self>, leader_state: Arc<LeaderState>) {
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(SCHEDULE_INTERVAL) => {}
-                () = leader_state.scheduling.wake.notified() => {}
-            }
-            // The next leader would have the same input, so a panic must not end the process.
-            if leader_state.is_valid()
-                && AssertUnwindSafe(self.schedule_once(&leader_state)).catch_unwind().await.is_err()
-            {
-                tracing::error!("a scheduling round panicked");
-                tokio::time::sleep(PANIC_BACKOFF).await;
-            }
-        }
-    }
-
-    async fn schedule_once(&self, leader_state: &LeaderState) {
-        let now_ms = self.clock.now_ms();
-        let unavailable: Vec<StoreId> = leader_state.with_view(now_ms, |cluster, _| {
-            let stores = cluster.stores.values().filter(|store| store.health != StoreHealth::Up);
-            stores.map(|store| store.id).collect()
-        });
-        leader_state.scheduling.controller.lock().cancel_for_stores(&unavailable);
-        let begin = std::time::Instant::now();
-        let has_one_store =
-            leader_state.cluster.view().stores.iter().filter(|store| !store.is_tombstone()).count() < 2;
-        let mut proposals = leader_state.propose(self.leader_preferences(leader_state, now_ms), now_ms);
-        proposals.retain(|proposal| !has_one_store || proposal.kind == OperatorKind::Merge);
-        for proposal in proposals {
-            if let Err(error) = leader_state.start_proposal(&proposal, proposal.reason, now_ms).await {
-                tracing::debug!(%proposal, %error, "proposal rejected");
-            }
-        }
-        self.metrics.schedule_seconds.observe(begin.elapsed().as_secs_f64());
-        if let Err(error) = leader_state.bury_empty_stores(now_ms).await {
-            tracing::warn!(%error, "failed to mark an empty store as a tombstone");
-        }
-        let responses = {
-            // Lock order: cluster metadata first, then the controller.
-            let view = leader_state.cluster.view();
-            leader_state.scheduling.controller.lock().tick(&view.regions, now_ms)
-        };
-        leader_state.scheduling.dispatch(responses, self);
-    }
-
     /// Serves one store's region heartbeat stream, including commands pushed without a preceding heartbeat.
     /// Ends when this member loses leadership, or loses its lease in a stall, in which it cannot learn of its successor.
     pub fn region_heartbeats(

@@ -1,45 +1,42 @@
 //! The PD service: one method per RPC, shared by gRPC and in-process callers.
 //!
-//! Region RPCs are in `regions`, and the etcd service is in `etcd_api`.
+//! Region RPCs are in `regions`, and the etcd service is a type of its own, in `etcd_api`.
 //!
 //! Unless it says otherwise, an RPC fails if this member is not the leader or the cluster id does not match.
 #![allow(clippy::missing_errors_doc)]
 
-use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
-use parking_lot::{Mutex, RwLock};
-use prost::Message as _;
-use rutile_base::clock::{Reading, SteadyClock};
+use rutile_base::clock::SteadyClock;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::keyspacepb::{KeyspaceMeta, KeyspaceState, LoadKeyspaceRequest, LoadKeyspaceResponse};
 use rutile_proto::liveness::STALL_SUSPECTED;
 use rutile_proto::pdpb::{
     self, AdvanceTxnSafePointRequest, AdvanceTxnSafePointResponse, AllocIdRequest, AllocIdResponse,
     BootstrapRequest, BootstrapResponse, ErrorType, GcState, GetAllStoresRequest, GetAllStoresResponse,
-    GetClusterInfoRequest, GetClusterInfoResponse, GetGcSafePointRequest, GetGcSafePointResponse,
-    GetGcStateRequest, GetGcStateResponse, GetMembersRequest, GetMembersResponse, GetStoreRequest,
-    GetStoreResponse, IsBootstrappedRequest, IsBootstrappedResponse, KeyspaceScope, Member, PutStoreRequest,
-    PutStoreResponse, ServiceMode, StoreHeartbeatRequest, StoreHeartbeatResponse, TsoRequest, TsoResponse,
-    UpdateGcSafePointRequest, UpdateGcSafePointResponse, UpdateServiceGcSafePointRequest,
-    UpdateServiceGcSafePointResponse, keyspace_scope,
+    GetClockRequest, GetClockResponse, GetClusterInfoRequest, GetClusterInfoResponse, GetGcSafePointRequest,
+    GetGcSafePointResponse, GetGcStateRequest, GetGcStateResponse, GetMembersRequest, GetMembersResponse,
+    GetStoreRequest, GetStoreResponse, IsBootstrappedRequest, IsBootstrappedResponse, KeyspaceScope,
+    PutStoreRequest, PutStoreResponse, ServiceMode, StoreHeartbeatRequest, StoreHeartbeatResponse,
+    TsoRequest, TsoResponse, UpdateGcSafePointRequest, UpdateGcSafePointResponse,
+    UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse, keyspace_scope,
 };
-use rutile_proto::pdpeerpb::Introduction;
 use rutile_proto::release::Release;
-use tokio::sync::Notify;
 use tonic::Status;
 
-use super::leader::LeaderState;
-use super::preference::PreferenceLease;
+use super::leader::{LeaderRole, LeaderState};
+use super::node_heartbeat::HeartbeatSender;
+use super::nodes::NodeStatus;
+use super::release;
+use super::roster::Roster;
 use crate::cluster::stores::PutStoreError;
 use crate::cluster::{RaftCluster, RegisterError};
 use crate::config::Config;
 use crate::error::Result as PdResult;
-use crate::members::{MemberRecord, Members, RECORD_PREFIX};
 use crate::metrics::Metrics;
 use crate::replicated::ReplicatedStore;
+use crate::schedule::affinity::Preference;
 use crate::schedule::view::StoreHealth;
 use crate::tso::Tso;
 
@@ -48,36 +45,23 @@ const DEFAULT_KEYSPACE: &str = "DEFAULT";
 /// Keyspace id that means "no keyspace" in a scope.
 const NULL_KEYSPACE_ID: u32 = 0xFFFF_FFFF;
 
-/// Implements all of PD's RPCs.
+/// Implements the RPCs of the PD protocol, on top of the components of a member.
 pub struct PdService {
-    pub(super) config: Config,
-    pub(super) members: Members,
-    /// The path and the text of each small file, which changes only before the member starts.
-    pub(super) state_files: Vec<(PathBuf, String)>,
-    /// The store handle without a term binding, for reads and for starting a term.
+    pub(super) config: Arc<Config>,
+    pub(super) roster: Arc<Roster>,
+    pub(super) role: Arc<LeaderRole>,
+    /// The store handle without a term binding, for reads.
     pub(super) store: Arc<ReplicatedStore>,
     pub(super) tso: Arc<Tso>,
-    /// Set while this member is the leader.
-    pub(super) leader_state: RwLock<Option<Arc<LeaderState>>>,
-    /// Latest introductions of the other members, by name.
-    pub(super) introductions: Mutex<HashMap<String, Introduction>>,
-    /// Notified when an introduction is added or changed.
-    pub(super) introduced: Notify,
-    /// Cached cluster id, or 0 until it is known.
-    pub(super) cluster_id: AtomicU64,
+    pub(super) heartbeats: HeartbeatSender,
+    /// The path and the text of each small file, which changes only before the member starts.
+    pub(super) state_files: Vec<(PathBuf, String)>,
     /// Connections to the other members' client ports.
     pub(super) channels: super::forward::Channels,
-    pub(super) metrics: Metrics,
+    pub(super) metrics: Arc<Metrics>,
     /// The clock of heartbeats and operators. It starts each term at the cluster time, and makes no step that
     /// could mark the stores as down.
-    pub(super) clock: SteadyClock,
-    /// The cluster time that was last replicated, as of when this member first saw it.
-    pub(super) clock_floor: Mutex<Reading>,
-    /// The other nodes of the `--join` list if this process created the cluster. Their clocks vote until the group
-    /// has several voters or a store is removed.
-    pub(super) founding_peers: Mutex<Vec<String>>,
-    /// Set by each successful heartbeat of this node.
-    pub(super) preference_lease: Mutex<Option<PreferenceLease>>,
+    pub(super) clock: Arc<SteadyClock>,
 }
 
 impl PdService {
@@ -122,24 +106,19 @@ impl PdService {
 
     /// Returns the leader state, or the "not leader" status that clients recognize.
     pub(super) fn leader_state(&self) -> Result<Arc<LeaderState>, Status> {
-        let state = self.leader_state.read().clone().filter(|leading| leading.is_valid());
-        state.ok_or_else(|| crate::error::Error::NotLeader.into())
+        self.role.state()
     }
 
     /// Returns whether this member is the serving leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.leader_state.read().as_ref().is_some_and(|state| state.is_valid())
+        self.role.is_leader()
     }
 
     /// Returns for how long this member has been waiting for its disk.
     #[must_use]
     pub fn stalled_for(&self) -> std::time::Duration {
         self.store.stalled_for()
-    }
-
-    pub(super) fn progress_interval(&self) -> std::time::Duration {
-        self.config.watch_progress_interval.0
     }
 
     /// Returns the cluster metadata.
@@ -151,87 +130,59 @@ impl PdService {
         Ok(self.leader_state()?.cluster.clone())
     }
 
-    /// Returns the replicated record of a member.
-    pub(super) fn member_record(&self, name: &str) -> Option<MemberRecord> {
-        let record = self.store.system_get(&[RECORD_PREFIX, name.as_bytes()].concat())?;
-        MemberRecord::decode(record).ok()
+    /// Checks this member's release against the cluster release, as far as it knows that.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an upgrade to a later release has been finalized.
+    pub fn check_own_release(&self) -> PdResult<()> {
+        release::check_own(&self.store)
     }
 
-    /// Returns all voting members, sorted by name or, for nodes, by id.
+    /// Returns the cluster release, or `None` before the first store has registered.
     #[must_use]
-    pub fn all_members(&self) -> Vec<Member> {
-        if self.members.is_node {
-            return self.store.membership().voters.iter().filter_map(|id| self.describe_node(*id)).collect();
-        }
-        let members = self.members.all().iter().map(|member| self.describe(member));
-        members.collect()
+    pub fn release(&self) -> Option<Release> {
+        release::current(&self.store)
     }
 
-    /// Returns the leader, if it is known.
+    /// Returns the PD addresses of the nodes that have not been removed, as far as this member knows them.
     #[must_use]
-    pub fn leader_member(&self) -> Option<Member> {
-        let leader = self.store.leadership().leader;
-        // A stalled leader cannot learn that it has been replaced, but it does lose its lease.
-        if leader == self.members.raft_id() && self.stalled_for() >= STALL_SUSPECTED && !self.is_leader() {
-            return None;
-        }
-        if self.members.is_node {
-            return self.describe_node(leader);
-        }
-        Some(self.describe(self.members.by_raft_id(leader)?))
+    pub fn node_addresses(&self) -> Vec<String> {
+        self.roster.node_addresses()
     }
 
-    fn describe(&self, member: &crate::config::Member) -> Member {
-        if *member == *self.members.local() {
-            return self.member();
-        }
-        let record = self.member_record(&member.name).unwrap_or_default();
-        Member {
-            name: member.name.clone(),
-            member_id: self.member_id_of(&member.name),
-            peer_urls: vec![rutile_net::url(&self.peer_url(member))],
-            client_urls: Some(record.client_url).into_iter().filter(|url| !url.is_empty()).collect(),
-            binary_version: record.version,
-            ..Default::default()
-        }
+    /// Sends this node's heartbeat to the leader, through any member if necessary. `addresses` are further nodes to try.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Rejected` if this node has been removed from the cluster or also runs at another address, and
+    /// `Error::NoLeader` if no leader responds. If the node is outdated, it restarts the process, or else returns
+    /// `Error::Outdated`.
+    pub async fn send_node_heartbeat(&self, status: NodeStatus, addresses: &[String]) -> PdResult<()> {
+        self.heartbeats.send(status, addresses).await
     }
 
-    /// Returns this member.
+    /// Returns the choice of the preferred node, or `None` if this node's knowledge of it may be out of date.
     #[must_use]
-    pub fn member(&self) -> Member {
-        Member {
-            name: self.config.name.clone(),
-            member_id: self.member_id(),
-            peer_urls: vec![rutile_net::url(&self.members.local().peer_url)],
-            client_urls: vec![self.config.client_url()],
-            binary_version: format!("v{}", Release::current()),
-            deploy_path: self.config.data_dir.display().to_string(),
-            ..Default::default()
-        }
+    pub fn preference(&self) -> Option<Preference> {
+        self.heartbeats.preference()
     }
 
-    /// Returns this member's id, derived from the cluster id and its name so that it is stable across
-    /// restarts.
-    pub(super) fn member_id(&self) -> u64 {
-        self.member_id_of(&self.config.name)
+    /// Returns the cluster time and the clock history.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this member is not the leader or the cluster id does not match.
+    pub async fn get_clock(&self, request: GetClockRequest) -> Result<GetClockResponse, Status> {
+        self.validate_request(request.header.as_ref())?;
+        let (now, history) = self.tso.cluster_time();
+        Ok(GetClockResponse { header: self.ok_header(), now_us: now.unix_us, history: Some(history) })
     }
 
-    /// Returns the Raft id of the voter with this member id.
-    pub(super) fn raft_id_of(&self, member_id: u64) -> Option<u64> {
-        let has_id = |member: Member| member.member_id == member_id;
-        let describe = |id: u64| {
-            if self.members.is_node {
-                self.describe_node(id)
-            } else {
-                self.members.by_raft_id(id).map(|member| self.describe(member))
-            }
-        };
-        self.store.membership().voters.into_iter().find(|id| describe(*id).is_some_and(has_id))
-    }
-
-    pub(super) fn member_id_of(&self, name: &str) -> u64 {
-        let hash = crc32fast::hash(name.as_bytes());
-        ((self.cluster_id() << 32) ^ u64::from(hash)).max(1) & (u64::MAX >> 1)
+    /// Returns the clock of heartbeats and operators.
+    #[must_use]
+    pub fn scheduling_clock(&self) -> &SteadyClock {
+        &self.clock
     }
 
     /// Handles one request of the TSO stream.
@@ -259,10 +210,10 @@ impl PdService {
     ///
     /// Never fails; the `Result` matches the gRPC handler signature.
     pub async fn get_members(&self, _request: GetMembersRequest) -> Result<GetMembersResponse, Status> {
-        let leader = self.leader_member();
+        let leader = self.role.leader_member();
         Ok(GetMembersResponse {
             header: self.ok_header(),
-            members: self.all_members(),
+            members: self.roster.all_members(),
             leader: leader.clone(),
             etcd_leader: leader,
             tso_allocator_leaders: Default::default(),
@@ -399,12 +350,12 @@ impl PdService {
             });
         };
         let _release_guard = leader_state.release_lock.lock().await;
-        if let Err(text) = self.check_release(Release::from_store_version(&store.version)) {
+        if let Err(text) = release::check(&self.store, Release::from_store_version(&store.version)) {
             return Ok(PutStoreResponse { header: self.error_header(ErrorType::IncompatibleVersion, text) });
         }
         let result =
             self.metrics.time_write(leader_state.cluster.put_store(store, self.clock.now_ms())).await?;
-        self.initialize_release(&leader_state).await?;
+        release::initialize(&self.roster, &leader_state).await?;
         Ok(PutStoreResponse {
             header: result.map_or_else(|error| self.register_error_header(error), |()| self.ok_header()),
         })
@@ -413,7 +364,7 @@ impl PdService {
     /// Returns all stores.
     pub async fn get_all_stores(&self, request: GetAllStoresRequest) -> Result<GetAllStoresResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
-        let former_cluster_ids = self.former_cluster_ids();
+        let former_cluster_ids = self.roster.former_cluster_ids();
         let view = leader_state.cluster.view();
         if !view.bootstrapped {
             return Ok(GetAllStoresResponse { header: self.not_bootstrapped(), ..Default::default() });
@@ -445,7 +396,7 @@ impl PdService {
         };
         if let Ok(_release_guard) = leader_state.release_lock.try_lock() {
             // The last foreign store may have been removed.
-            self.initialize_release(&leader_state).await?;
+            release::initialize(&self.roster, &leader_state).await?;
         }
         let store_id = stats.store_id();
         let tombstone =

@@ -12,7 +12,7 @@ use rutile_proto::key::in_range;
 use rutile_proto::mvccpb::{Event, event};
 use tonic::Status;
 
-use super::PdService;
+use super::etcd_api::EtcdService;
 use crate::replicated::Leadership;
 
 /// Maximum number of watches per stream.
@@ -65,7 +65,7 @@ impl Watcher {
 
 /// The watches of one stream.
 struct Watches {
-    service: Arc<PdService>,
+    service: Arc<EtcdService>,
     by_id: HashMap<i64, Watcher>,
     next_id: i64,
 }
@@ -86,7 +86,7 @@ impl Watches {
     }
 
     fn response(&self, watch_id: i64) -> WatchResponse {
-        WatchResponse { header: Some(self.service.etcd_header()), watch_id, ..Default::default() }
+        WatchResponse { header: Some(self.service.header()), watch_id, ..Default::default() }
     }
 
     fn create(&mut self, request: &WatchCreateRequest) -> WatchResponse {
@@ -117,7 +117,7 @@ impl Watches {
         let revision = self.service.store.read().revision();
         for (id, watcher) in &mut self.by_id {
             if watcher.progress_notify && watcher.is_idle && watcher.next_revision > revision {
-                let header = Some(self.service.etcd_header_at(revision));
+                let header = Some(self.service.header_at(revision));
                 responses.push(WatchResponse { header, watch_id: *id, ..Default::default() });
             }
             watcher.is_idle = true;
@@ -150,7 +150,7 @@ impl Watches {
             let parts = split_events(matched, watcher.fragment);
             for (number, events) in (1..).zip(&parts) {
                 responses.push(WatchResponse {
-                    header: Some(self.service.etcd_header_at(revision)),
+                    header: Some(self.service.header_at(revision)),
                     watch_id: *id,
                     fragment: watcher.fragment && number < parts.len(),
                     events: events.clone(),
@@ -195,21 +195,21 @@ pub(super) async fn wait_for_term_end(leadership: &mut tokio::sync::watch::Recei
 }
 
 /// Serves a stream of watch requests until the client closes it or leadership is lost.
-pub fn run(
-    service: Arc<PdService>,
+pub(super) fn run(
+    service: Arc<EtcdService>,
     requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + 'static,
 ) -> impl Stream<Item = Result<WatchResponse, Status>> + Send + 'static {
     async_stream::stream! {
         let mut revisions = service.store.watch_revision();
         let mut leadership = service.store.watch_leadership();
-        let term = match service.leader_state() {
+        let term = match service.role.state() {
             Ok(leader_state) => leader_state.store.bound_term(),
             Err(status) => {
                 yield Err(status);
                 return;
             }
         };
-        let mut progress = tokio::time::interval(service.progress_interval());
+        let mut progress = tokio::time::interval(service.progress_interval);
         progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         progress.reset();
         let mut watches = Watches { service, by_id: HashMap::new(), next_id: 1 };

@@ -10,8 +10,8 @@ use rutile_health::{Finding, Severity, checks};
 use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::PeerRole;
 
-use super::PdService;
 use super::leader::LeaderState;
+use super::roster::Roster;
 use crate::cluster::region_tree::RegionInfo;
 use crate::cluster::stores::Stores;
 use crate::schedule::view::{REGIONS_PER_ROUND, location_labels};
@@ -98,49 +98,46 @@ impl LeaderState {
     }
 }
 
-impl PdService {
-    /// Checks the locations periodically, and reports the latest findings. Runs until dropped.
-    pub(super) async fn run_zone_check(self: Arc<Self>, leader_state: Arc<LeaderState>) {
-        let latest: Arc<Mutex<Vec<Finding>>> = Arc::default();
-        let reported = Arc::clone(&latest);
-        let _registration =
-            rutile_health::register(move |findings| findings.extend_from_slice(&reported.lock()));
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            let findings = self.check_zones(&leader_state).await;
-            *latest.lock() = findings;
-        }
+/// Checks the locations periodically, and reports the latest findings. Runs until dropped.
+pub(super) async fn run_zone_check(roster: Arc<Roster>, leader_state: Arc<LeaderState>) {
+    let latest: Arc<Mutex<Vec<Finding>>> = Arc::default();
+    let reported = Arc::clone(&latest);
+    let _registration = rutile_health::register(move |findings| findings.extend_from_slice(&reported.lock()));
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let findings = check_zones(&roster, &leader_state).await;
+        *latest.lock() = findings;
     }
+}
 
-    async fn check_zones(&self, leader_state: &LeaderState) -> Vec<Finding> {
-        let (missing, locations) = {
-            let config = leader_state.scheduling.config();
-            let view = leader_state.cluster.view();
-            let labels = location_labels(&config, &view.stores);
-            (missing_labels(&labels, &view.stores), Locations::of(&labels, &view.stores))
-        };
-        let warning = |message: String| checks::ZONES.finding(Severity::Warning, message);
-        let mut findings = Vec::new();
-        for message in missing {
-            findings.push(warning(message).with_advice("Restart it with that label in --labels."));
-        }
-        let Some(locations) = locations else { return findings };
-        for (location, count) in leader_state.dependent_regions(&locations).await {
-            findings.push(warning(format!("the loss of {location} would stop {count} of the regions")));
-        }
-        for location in locations.critical(&self.pd_voter_stores()) {
-            findings.push(warning(format!("the loss of {location} would stop PD")));
-        }
-        findings
+async fn check_zones(roster: &Roster, leader_state: &LeaderState) -> Vec<Finding> {
+    let (missing, locations) = {
+        let config = leader_state.scheduling.config();
+        let view = leader_state.cluster.view();
+        let labels = location_labels(&config, &view.stores);
+        (missing_labels(&labels, &view.stores), Locations::of(&labels, &view.stores))
+    };
+    let warning = |message: String| checks::ZONES.finding(Severity::Warning, message);
+    let mut findings = Vec::new();
+    for message in missing {
+        findings.push(warning(message).with_advice("Restart it with that label in --labels."));
     }
+    let Some(locations) = locations else { return findings };
+    for (location, count) in leader_state.dependent_regions(&locations).await {
+        findings.push(warning(format!("the loss of {location} would stop {count} of the regions")));
+    }
+    for location in locations.critical(&pd_voter_stores(roster)) {
+        findings.push(warning(format!("the loss of {location} would stop PD")));
+    }
+    findings
+}
 
-    /// Returns the stores of the nodes that vote in PD, or none while the voters change.
-    fn pd_voter_stores(&self) -> Vec<StoreId> {
-        let group = self.store.membership();
-        let voters =
-            self.nodes().into_iter().filter(|node| !group.is_changing && group.voters.contains(&node.id));
-        voters.map(|node| StoreId(node.store_id)).collect()
-    }
+/// Returns the stores of the nodes that vote in PD, or none while the voters change.
+fn pd_voter_stores(roster: &Roster) -> Vec<StoreId> {
+    let group = roster.store.membership();
+    let voters =
+        roster.nodes().into_iter().filter(|node| !group.is_changing && group.voters.contains(&node.id));
+    voters.map(|node| StoreId(node.store_id)).collect()
 }
 
 #[cfg(test)]
