@@ -1,5 +1,6 @@
 //! Reads a source's binary log, and decodes its rows and statements.
 
+pub mod cursor;
 pub mod rows;
 pub mod statement;
 
@@ -18,6 +19,7 @@ pub mod kind {
     pub const ANONYMOUS_GTID: u8 = 34;
     pub const XA_PREPARE: u8 = 38;
     pub const PARTIAL_UPDATE_ROWS: u8 = 39;
+    pub const TRANSACTION_PAYLOAD: u8 = 40;
     pub const TAGGED_GTID: u8 = 42;
     pub const MARIADB_GTID: u8 = 162;
     pub const MARIADB_COMPRESSED_QUERY: u8 = 165;

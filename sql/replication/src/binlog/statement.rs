@@ -256,6 +256,70 @@ impl LoggedStatement {
         }
     }
 
+    /// Returns the first word in upper case, or nothing if the statement does not begin with a word.
+    pub fn verb(&self) -> String {
+        match self.tokens(1).first() {
+            Some((Tok::Word, text)) => text.to_ascii_uppercase(),
+            _ => String::new(),
+        }
+    }
+
+    /// Returns whether the statement counts as a write to the databases of `scope`. Unlike
+    /// [`LoggedStatement::effect`], this errs on the side of a write: a statement that is not understood counts.
+    pub fn may_write(&self, scope: &Scope) -> bool {
+        let Some(words) = self.all_words() else { return true };
+        if self.is_housekeeping(&words) {
+            return false;
+        }
+        !scope.is_filtered() || scope.follows(&self.database) || words.iter().any(|word| scope.follows(word))
+    }
+
+    /// Returns the text of all tokens, with names unquoted. Returns `None` if the lexer fails, or may skip a
+    /// comment that MariaDB has run.
+    fn all_words(&self) -> Option<Vec<String>> {
+        let text = self.utf8(&self.text);
+        let has = |marker: &[u8]| text.windows(marker.len()).any(|window| window == marker);
+        if self.is_mariadb && (has(b"/*M!") || has(b"/*!")) {
+            return None;
+        }
+        let mut words = Vec::new();
+        for token in tokenize(&text, self.options()) {
+            if token.kind == Tok::Error {
+                return None;
+            }
+            words.push(unquote(&String::from_utf8_lossy(&text[token.start..token.end])));
+        }
+        Some(words)
+    }
+
+    /// Returns whether the statement only controls a transaction, maintains the server, or changes a table in
+    /// which Amazon RDS keeps its own records, such as `mysql.rds_heartbeat2`.
+    fn is_housekeeping(&self, words: &[String]) -> bool {
+        let upper: Vec<String> = words.iter().map(|word| word.to_ascii_uppercase()).collect();
+        let upper: Vec<&str> = upper.iter().map(String::as_str).collect();
+        // What follows the first table of a statement that changes rows, if that table belongs to RDS.
+        let first_table = words.iter().take_while(|word| is_dml_word(word)).count();
+        let after_rds_table = match &words[first_table..] {
+            [database, dot, table, ..] if dot == "." && is_rds_table(database, table) => {
+                Some(&upper[first_table + 3..])
+            }
+            _ => None,
+        };
+        match upper[..] {
+            ["BEGIN" | "COMMIT"] | ["ROLLBACK" | "SAVEPOINT" | "FLUSH", ..] => true,
+            // MariaDB's ANALYZE UPDATE runs the statement.
+            ["ANALYZE", "TABLE" | "TABLES" | "LOCAL" | "NO_WRITE_TO_BINLOG", ..] => true,
+            ["INSERT" | "REPLACE", ..] => after_rds_table.is_some(),
+            // UPDATE and DELETE could name further tables.
+            ["UPDATE" | "DELETE", ..] => matches!(after_rds_table, Some([] | ["SET" | "WHERE", ..])),
+            _ => {
+                let Some(Effect::Definition(objects)) = self.parsed_effect() else { return false };
+                let belongs_to_rds = |object: &Changed| matches!(object, Changed::Table(name) if is_rds_table(&name.database, &name.table));
+                !objects.is_empty() && objects.iter().all(belongs_to_rds)
+            }
+        }
+    }
+
     /// Returns whether a statement that changes rows may change those of a followed database.
     fn may_change_rows(&self, scope: &Scope) -> bool {
         let tokens = self.tokens(usize::MAX);
@@ -346,6 +410,20 @@ fn is_dml_word(word: &str) -> bool {
     DML_WORDS.split(' ').any(|other| other.eq_ignore_ascii_case(word))
 }
 
+fn is_rds_table(database: &str, table: &str) -> bool {
+    database == "mysql" && table.starts_with("rds_")
+}
+
+/// Removes the backticks or double quotes around a name.
+fn unquote(token: &str) -> String {
+    for quote in ["`", "\""] {
+        if let Some(name) = token.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote)) {
+            return name.replace(&quote.repeat(2), quote);
+        }
+    }
+    token.to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use rutile_schema::model::replica::ReplicaSettings;
@@ -400,5 +478,53 @@ mod tests {
         assert_ne!(of("ROLLBACK TO b"), Effect::RollbackTo(name));
         let Effect::XaEnd(name) = of("XA END X'61',X'',1") else { panic!("not an end") };
         assert_eq!(of("XA COMMIT X'61',X'',1"), Effect::XaCommit(name));
+    }
+
+    /// Returns whether a statement with the default database `other` writes to `followed`. Empty means all.
+    fn writes(text: &str, followed: &[&str], is_mariadb: bool) -> bool {
+        let databases = followed.iter().map(|name| (*name).to_owned()).collect();
+        let scope = Scope::new(&ReplicaSettings { databases, ..ReplicaSettings::default() }, 0, 0).unwrap();
+        let database = "other".to_owned();
+        LoggedStatement { text: text.into(), database, is_mariadb, ..LoggedStatement::default() }
+            .may_write(&scope)
+    }
+
+    #[test]
+    fn only_housekeeping_is_no_write() {
+        for (text, expected) in [
+            ("BEGIN", false),
+            ("/* note */ flush privileges", false),
+            ("ANALYZE TABLE t", false),
+            (
+                "INSERT INTO mysql.rds_heartbeat2(id, value) values (1,2) ON DUPLICATE KEY UPDATE value = 2",
+                false,
+            ),
+            ("DELETE FROM `mysql`.`rds_sysinfo` where name = 'x'", false),
+            ("TRUNCATE TABLE mysql.rds_history", false),
+            ("UPDATE mysql.rds_history, t SET t.a = 1", true),
+            ("INSERT INTO t VALUES ('mysql.rds_')", true),
+            ("INSERT INTO t SELECT * FROM mysql.rds_history", true),
+            ("DROP TABLE t /* mysql.rds_ */", true),
+            ("ANALYZE UPDATE t SET a = 1", true),
+            ("CREATE USER u", true),
+            ("FROBNICATE", true),
+        ] {
+            assert_eq!(writes(text, &[], false), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn filter_applies_to_names_and_not_to_other_text() {
+        for (text, expected) in [
+            ("DROP TABLE shop.t", true),
+            ("DROP DATABASE `shop`", true),
+            ("DROP TABLE workshop.t", false),
+            ("INSERT INTO t VALUES ('shop') /* shop */", false),
+            ("INSERT INTO t VALUES ('unterminated", true),
+        ] {
+            assert_eq!(writes(text, &["shop"], false), expected, "{text}");
+        }
+        assert!(writes("DROP TABLE t", &["other"], false));
+        assert!(writes("DROP TABLE t /*M! , shop.t */", &["shop"], true));
     }
 }

@@ -7,12 +7,9 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::TryStreamExt;
-use mysql_async::BinlogStream;
 use mysql_async::binlog::RowsEventFlags;
-use mysql_async::binlog::events::{Event, EventData, GtidEvent, QueryEvent, RotateEvent, TableMapEvent};
+use mysql_async::binlog::events::{Event, EventData, GtidEvent, QueryEvent, TableMapEvent};
 use mysql_common::io::ParseBuf;
 use rutile_schema::model::replica::{BinlogPosition, StatementId};
 use rutile_transfer::error::{Error, Result};
@@ -22,6 +19,7 @@ use tokio::task::JoinHandle;
 
 use super::batch::RowChange;
 use super::context::{Job, Targets};
+use crate::binlog::cursor::{Cursor, CursorError, Heartbeats};
 use crate::binlog::rows::RowDecoder;
 use crate::binlog::statement::{Changed, Effect, LoggedStatement};
 use crate::binlog::{kind, table_id};
@@ -34,7 +32,6 @@ const QUEUE_BYTES_MAX: usize = 16 << 20;
 const BATCH_BYTES: usize = 2 << 20;
 /// Memory of an item, and of a value, besides its text.
 const OVERHEAD_BYTES: usize = 32;
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 const TABLE_MAPS_MAX: usize = 4096;
 /// The savepoint that stands for the beginning of a transaction.
 pub const BEGINNING: u64 = 0;
@@ -96,7 +93,7 @@ impl Feed {
     /// Starts reading after the job's position.
     pub async fn open(job: &Job, targets: Targets) -> Result<Feed> {
         let position = job.position().ok_or_else(|| Error::Import("the job has no position".to_owned()))?;
-        let stream = job.source.binlog(&position).await?;
+        let cursor = Cursor::open(&job.source, &position, Heartbeats::Count).await?;
         let reader = Reader {
             host: Arc::clone(&job.host),
             is_mariadb: job.source.flavor == Flavor::Mariadb,
@@ -105,8 +102,6 @@ impl Feed {
             own_uuid: uuid::Uuid::parse_str(&job.own_uuid).ok().map(uuid::Uuid::into_bytes),
             targets,
             maps: HashMap::new(),
-            file: if let BinlogPosition::File(file, _) = &position { file.clone() } else { String::new() },
-            has_format: false,
             next: position.clone(),
             position,
             txn: Transaction::default(),
@@ -115,7 +110,7 @@ impl Feed {
             new_targets: None,
         };
         let (sender, receiver) = mpsc::channel(QUEUE_BYTES_MAX / OVERHEAD_BYTES);
-        Ok(Feed { receiver, reader: tokio::spawn(reader.run(stream, sender)), items: VecDeque::new() })
+        Ok(Feed { receiver, reader: tokio::spawn(reader.run(cursor, sender)), items: VecDeque::new() })
     }
 
     /// Receives what has arrived, up to a full batch. Waits until that is full or has the end of a
@@ -203,9 +198,6 @@ struct Reader {
     own_uuid: Option<[u8; 16]>,
     targets: Targets,
     maps: HashMap<u64, Mapped>,
-    file: String,
-    /// Until a format description has arrived, the library leaves the checksums in the events.
-    has_format: bool,
     /// The position after the last whole transaction, and after the one that is being read.
     position: BinlogPosition,
     next: BinlogPosition,
@@ -218,15 +210,12 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(mut self, mut stream: BinlogStream, sender: mpsc::Sender<(Item, OwnedSemaphorePermit)>) {
+    async fn run(mut self, mut cursor: Cursor, sender: mpsc::Sender<(Item, OwnedSemaphorePermit)>) {
         let budget = Arc::new(Semaphore::new(QUEUE_BYTES_MAX));
         loop {
-            let received = tokio::time::timeout(HEARTBEAT_TIMEOUT, stream.try_next()).await;
-            let read = match received {
-                Ok(Ok(Some(event))) => self.read(&event),
-                Ok(Ok(None)) => Err(Error::Connection("the source has closed its binary log".to_owned())),
-                Ok(Err(error)) => Err(Error::from(error)),
-                Err(_) => Err(Error::Connection("the source has stopped sending heartbeats".to_owned())),
+            let read = match cursor.next().await {
+                Ok(event) => self.read(&event, &cursor),
+                Err(error) => Err(self.failure(error)),
             };
             let has_failed = read.is_err();
             self.items.extend(read.err().map(Item::Failed));
@@ -249,21 +238,26 @@ impl Reader {
         }
     }
 
-    fn read(&mut self, event: &Event) -> Result<()> {
-        let header = event.header();
-        if kind::HEARTBEATS.contains(&header.event_type_raw()) {
-            return Ok(());
+    fn failure(&self, error: CursorError) -> Error {
+        match error {
+            CursorError::Closed => Error::Connection("the source has closed its binary log".to_owned()),
+            CursorError::Silent => Error::Connection("the source has stopped sending heartbeats".to_owned()),
+            CursorError::Failed(error) => error,
+            CursorError::Malformed(error) => {
+                Error::Import(format!("the binary log after {} cannot be read: {error}", self.position))
+            }
         }
+    }
+
+    fn read(&mut self, event: &Event, cursor: &Cursor) -> Result<()> {
         // Events that the server makes up for this stream, and those within a compressed one, have no offset.
-        if matches!(self.next, BinlogPosition::File(..)) && header.log_pos() > 0 {
-            let end = BinlogPosition::File(self.file.clone(), header.log_pos().into());
+        if matches!(self.next, BinlogPosition::File(..)) && event.header().log_pos() > 0 {
+            let end = cursor.event_end();
             if end.contains(&self.next) {
                 self.next = end;
             }
         }
-        let is_end = self.interpret(event).map_err(|error| {
-            Error::Import(format!("the binary log after {} cannot be read: {error}", self.position))
-        })?;
+        let is_end = self.interpret(event).map_err(|error| self.failure(CursorError::Malformed(error)))?;
         if self.txn.is_begun && !is_end {
             return Ok(());
         }
@@ -287,11 +281,6 @@ impl Reader {
         let header = event.header();
         let short = || io::Error::other("an event is too short");
         match header.event_type_raw() {
-            kind::FORMAT_DESCRIPTION => self.has_format = true,
-            kind::ROTATE if self.has_format => {
-                let rotate: RotateEvent<'_> = event.read_event()?;
-                self.file = rotate.name().into_owned();
-            }
             kind::GTID => {
                 let gtid: GtidEvent = event.read_event()?;
                 self.begin_next(event)?;

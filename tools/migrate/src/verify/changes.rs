@@ -5,12 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::TryStreamExt;
-use mysql_async::binlog::events::{Event, EventData, QueryEvent, RotateEvent, TableMapEvent};
+use mysql_async::binlog::events::{Event, EventData, QueryEvent, TableMapEvent};
 use parking_lot::Mutex;
 use rutile_parser::ast::quote_name as quoted;
+use rutile_replication::binlog::cursor::{Cursor, CursorError, Heartbeats};
 use rutile_replication::binlog::rows::{Image, RowDecoder};
 use rutile_replication::binlog::statement::{Changed, Effect, LoggedStatement};
 use rutile_replication::binlog::{kind, table_id};
@@ -26,10 +25,6 @@ const KEYS_MAX: usize = 1_000_000;
 /// The number of keys in a query, if they have one column and if they have more.
 const LIST_KEYS_MAX: usize = 1000;
 const COMPOSITE_KEYS_MAX: usize = 100;
-/// Time without an event, other than heartbeats, after which a log counts as incomplete.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The type of the event that precedes the events of a compressed transaction.
-const TRANSACTION_PAYLOAD: u8 = 40;
 
 /// Columns by which rows of `table` are looked up, with values from rows of `origin`. Tables are named by their ids.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -143,9 +138,9 @@ pub async fn read_log(
 ) -> Result<()> {
     let failure =
         |reason: &str| Error::Import(format!("the binary log of {}: {reason}", server.server.address()));
-    let (BinlogPosition::File(file, _), true) = (from, to.contains(from)) else {
+    if !matches!(from, BinlogPosition::File(..)) || !to.contains(from) {
         return Err(failure("it has been reset"));
-    };
+    }
     if from == to {
         return Ok(());
     }
@@ -156,25 +151,17 @@ pub async fn read_log(
         is_mariadb: server.flavor == Flavor::Mariadb,
         source_version: server.parser_version(),
         decoders: HashMap::new(),
-        file: file.clone(),
-        has_format: false,
-        is_in_payload: false,
         xids: HashSet::new(),
     };
-    let mut stream = server.binlog(from).await?;
-    let mut is_reached = false;
-    let mut deadline = tokio::time::Instant::now() + SILENCE_MAX;
-    while !is_reached || reader.is_in_payload {
-        let Ok(received) = tokio::time::timeout_at(deadline, stream.try_next()).await else {
-            return Err(failure("it does not answer"));
-        };
-        let event = received?.ok_or_else(|| failure("it has been closed"))?;
-        if !kind::HEARTBEATS.contains(&event.header().event_type_raw()) {
-            deadline = tokio::time::Instant::now() + SILENCE_MAX;
-            is_reached |=
-                BinlogPosition::File(reader.file.clone(), event.header().log_pos().into()).contains(to);
-            reader.read(&event).map_err(|error| failure(&error.to_string()))?;
-        }
+    let interrupted = |error: CursorError| match error {
+        CursorError::Closed => failure("it has been closed"),
+        CursorError::Silent => failure("it does not answer"),
+        CursorError::Failed(error) => error,
+        CursorError::Malformed(error) => failure(&error.to_string()),
+    };
+    let mut cursor = Cursor::open(server, from, Heartbeats::Ignore).await?;
+    while let Some(event) = cursor.next_until(to).await.map_err(interrupted)? {
+        reader.read(&event).map_err(|error| failure(&error.to_string()))?;
     }
     Ok(())
 }
@@ -187,10 +174,6 @@ struct Reader<'a> {
     source_version: u32,
     /// By the number that the last table map has given the table.
     decoders: HashMap<u64, RowDecoder>,
-    file: String,
-    /// Until a format description has arrived, the library leaves the checksums in the events.
-    has_format: bool,
-    is_in_payload: bool,
     /// The XA transactions whose rows have been read.
     xids: HashSet<String>,
 }
@@ -198,13 +181,6 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn read(&mut self, event: &Event) -> io::Result<()> {
         match event.header().event_type_raw() {
-            kind::FORMAT_DESCRIPTION => self.has_format = true,
-            kind::ROTATE if self.has_format => {
-                let rotate: RotateEvent<'_> = event.read_event()?;
-                self.file = rotate.name().into_owned();
-            }
-            TRANSACTION_PAYLOAD => self.is_in_payload = true,
-            kind::XID | kind::XA_PREPARE => self.is_in_payload = false,
             kind::QUERY => {
                 let query: QueryEvent<'_> = event.read_event()?;
                 if query.query_raw() != b"BEGIN" {
@@ -288,7 +264,6 @@ impl Reader<'_> {
         let unknown =
             || Err(io::Error::other(format!("it does not have the rows of: {}", statement.excerpt())));
         match statement.effect(scope) {
-            Effect::Commit | Effect::Rollback => self.is_in_payload = false,
             Effect::XaEnd(xid) => {
                 self.xids.insert(xid);
             }
