@@ -1,5 +1,5 @@
-//! Cluster health checks: derives findings from a survey, and adds those that the processes have reported. Performs
-//! no I/O.
+//! Cluster health checks: derives findings from a survey, and adds the findings that the processes have
+//! reported. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 

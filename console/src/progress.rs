@@ -1,5 +1,6 @@
-//! Asks the stores and PD for the [progress](rutile_health::progress) of their voters, and for the processes that they
-//! cannot reach. All these requests can be repeated. One that is not answered counts against its process.
+//! Asks the stores and PD for the [progress](rutile_health::progress) of their voters, and for the processes
+//! that they cannot reach. All these requests can be repeated. A request that is not answered counts against
+//! its process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -95,7 +96,7 @@ fn link_tests(survey: &Survey) -> Vec<impl Future<Output = (String, Vec<String>)
     tests
 }
 
-/// Returns `from` with those of the addresses that it cannot reach.
+/// Returns `from` with the addresses that it cannot reach.
 async fn test_links(from: String, addresses: Vec<String>) -> (String, Vec<String>) {
     let body = Value::from(addresses.clone());
     let answer = call::<Vec<String>>(&from, Vitals::LINKS_PATH, Some(&body)).await;

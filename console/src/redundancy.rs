@@ -272,7 +272,7 @@ fn stores_behind(progress: &Progress) -> BTreeMap<StoreId, String> {
 /// A node's progress since it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatchUp {
-    /// It has all that its leaders had.
+    /// The node has all entries that its leaders had.
     Done,
     /// A leader has found it behind, or it has not taken over all replicas of the node that it replaces.
     Behind,

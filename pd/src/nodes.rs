@@ -34,7 +34,7 @@ pub struct NodeRecord {
     /// Version of the node's binary.
     #[prost(string, tag = "4")]
     pub version: String,
-    /// The id of the node's store, or 0 until that has started.
+    /// The id of the node's store, or 0 until the store has started.
     #[prost(uint64, tag = "5")]
     pub store_id: u64,
     /// Advertised `host:port` of the SQL server.

@@ -66,7 +66,7 @@ pub fn check_data_dir(dir: &Path, master: Option<&MasterKey>) -> Result<()> {
     }
     release::check_stamp(dir)?;
     let servers = Servers::find(dir);
-    // A store that has lost its key file would otherwise pass for one that has yet to be converted.
+    // A store that has lost its key file would otherwise pass for a store that has yet to be converted.
     for store in &servers.stores {
         if DirectoryState::of(store)? == DirectoryState::Plain {
             store::check(store, None).map_err(store_error)?;

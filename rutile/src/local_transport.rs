@@ -54,7 +54,7 @@ impl LocalTransport {
         Ok(&**remote)
     }
 
-    /// Returns the transport to the PD leader, unless that is in this process.
+    /// Returns the transport to the PD leader, unless the leader is in this process.
     fn remote_pd(&self) -> Option<&dyn Transport> {
         let remote = self.remote.as_ref().filter(|_| !self.pd.is_leader())?;
         Some(&**remote)

@@ -75,8 +75,8 @@ impl Visit for FieldTexts {
 }
 
 impl FieldTexts {
-    /// Rutile's own messages keep their quotes, because their values are in fields. Those of libraries that use the
-    /// `log` crate do not.
+    /// Rutile's own messages keep their quotes, because their values are in fields. The messages of libraries
+    /// that use the `log` crate do not.
     fn redacted(&self) -> String {
         let is_metadata = |name: &str| name.starts_with("log.");
         let is_from_library = self.0.iter().any(|(name, _)| is_metadata(name));

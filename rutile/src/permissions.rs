@@ -44,8 +44,8 @@ fn check(path: &Path) -> Option<Finding> {
     Some(checks::FILE_PERMISSIONS.finding(Severity::Warning, message))
 }
 
-/// Reports those of `paths` that are open to other users, until the process ends. The checks have a thread of their own,
-/// because a source of findings must not wait for a disk.
+/// Reports each of `paths` that is open to other users, until the process ends. The checks have a thread of
+/// their own, because a source of findings must not wait for a disk.
 pub(crate) fn watch(paths: Vec<PathBuf>) {
     let latest: Arc<Mutex<Vec<Finding>>> = Arc::default();
     let reported = Arc::clone(&latest);

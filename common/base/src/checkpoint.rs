@@ -91,7 +91,8 @@ pub fn use_working_memory(bytes: usize) {
     }
 }
 
-/// Lets the enclosing [`interruptible`] computation hold `bytes` without a charge, if that is more than usual.
+/// Lets the enclosing [`interruptible`] computation hold `bytes` without a charge, if `bytes` exceeds the
+/// usual allowance.
 pub fn exempt(bytes: usize) {
     SCOPE.with_borrow_mut(|scope| {
         if let Some(scope) = scope {
@@ -100,7 +101,8 @@ pub fn exempt(bytes: usize) {
     });
 }
 
-/// Stops the enclosing [`interruptible`] computation with `error`. Does nothing outside of one.
+/// Stops the enclosing [`interruptible`] computation with `error`. Does nothing outside of such a
+/// computation.
 pub fn interrupt(error: Error) {
     if SCOPE.with_borrow(Option::is_some) && !std::thread::panicking() {
         resume_unwind(Box::new(error));

@@ -25,8 +25,9 @@ pub fn check_directory(dir: &Path, master: Option<&MasterKey>, has_data: bool) -
     }
 }
 
-/// Returns the key of an existing directory, or `None` without a master key. A directory without data gets a new key,
-/// and one that has missed a rotation is rewrapped. From now on, [`MasterKey::rotate`] includes the directory.
+/// Returns the key of an existing directory, or `None` without a master key. A directory without data gets a
+/// new key, and the key of a directory that has missed a rotation is rewrapped. From now on,
+/// [`MasterKey::rotate`] includes the directory.
 ///
 /// # Errors
 ///

@@ -21,7 +21,7 @@ const FORMAT: &str = "rutile-key-1";
 /// Whether a directory is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DirectoryState {
-    /// It is unencrypted, empty or absent.
+    /// The directory is unencrypted, empty or absent.
     Plain,
     Converting,
     Encrypted,

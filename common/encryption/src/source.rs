@@ -1,7 +1,7 @@
 //! The source of the master keys: a file, or a command that asks a key service.
 //!
-//! Either supplies one key of 32 bytes per line, in hexadecimal or Base64. The first is the current one. Empty lines and
-//! those that start with `#` are skipped.
+//! Either supplies one key of 32 bytes per line, in hexadecimal or Base64. The first key is the current
+//! master key. Empty lines and lines that start with `#` are skipped.
 
 use std::fmt;
 use std::fs::File;
@@ -92,7 +92,8 @@ fn read_file(path: &Path, timeout: Duration) -> io::Result<Vec<u8>> {
         .map_err(|_| io::Error::other(format!("it could not be read within {timeout:?}")))?
 }
 
-/// Returns a pipe whose reads do not block. Only sockets have a method for that, but it works on any descriptor.
+/// Returns a pipe whose reads do not block. Only sockets have a method that turns blocking off, but the
+/// method works on any descriptor.
 fn polled_pipe() -> io::Result<(File, io::PipeWriter)> {
     let (reader, writer) = io::pipe()?;
     let reader = UnixStream::from(OwnedFd::from(reader));

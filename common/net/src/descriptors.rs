@@ -1,5 +1,5 @@
-//! The division of the process's file descriptors. No port may take those that storage needs, because a store that cannot
-//! open its log must stop.
+//! The division of the process's file descriptors. No port may take the descriptors that storage needs,
+//! because a store that cannot open its log must stop.
 //!
 //! | User | Share |
 //! |---|---|

@@ -183,7 +183,7 @@ impl Routes {
         }
     }
 
-    /// Makes a route direct, and forgets those that are unused.
+    /// Makes a route direct, and forgets the routes that are unused.
     fn end_check(&self, address: &str) {
         let mut routes = self.by_address.lock();
         if let Some(route) = routes.get_mut(address) {

@@ -70,9 +70,9 @@ pub struct RemoteAddr(pub SocketAddr);
 /// The state of an unauthenticated connection, in the order of eviction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
-    /// It has not sent a request.
+    /// The caller has not sent a request.
     Silent,
-    /// It has not been authenticated.
+    /// The caller has not been authenticated.
     Anonymous,
 }
 
@@ -178,7 +178,8 @@ pub async fn serve_all(
     connections.shutdown().await;
 }
 
-/// Accepts a connection from any of the listeners. They take turns, so that a busy one cannot starve the others.
+/// Accepts a connection from any of the listeners. The listeners take turns, so that a busy listener cannot
+/// starve the others.
 async fn accept(listeners: &mut [TcpListener]) -> std::io::Result<(TcpStream, SocketAddr)> {
     std::future::poll_fn(|context| {
         for _ in 0..listeners.len() {
@@ -268,7 +269,8 @@ fn serve_connection(
         if role > CertRole::Anonymous {
             builder
                 .http2()
-                // These connections are never evicted, so those of vanished machines would fill the port.
+                // These connections are never evicted, so the connections of vanished machines would fill the
+                // port.
                 .timer(TokioTimer::new())
                 .keep_alive_interval(PING_TIMEOUT)
                 .keep_alive_timeout(PING_TIMEOUT)

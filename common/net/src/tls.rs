@@ -259,7 +259,8 @@ pub fn read_authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, Str
     certificates(&name, &std::fs::read(path).map_err(|error| format!("cannot read {name}: {error}"))?)
 }
 
-/// Verifies a client's certificate with the CAs that are now in `authority_file`, or else with those of the cluster.
+/// Verifies a client's certificate with the CAs that are now in `authority_file`, or else with the cluster's
+/// CAs.
 ///
 /// # Errors
 ///

@@ -43,7 +43,8 @@ impl Vitals {
     pub const PATH: &str = "/vitals";
     /// HTTP path that returns only the time of the system clock, in Unix microseconds.
     pub const CLOCK_PATH: &str = "/clock";
-    /// HTTP path to which a list of addresses is posted. The process returns those that it cannot reach.
+    /// HTTP path to which a list of addresses is posted. The process returns the addresses that it cannot
+    /// reach.
     pub const LINKS_PATH: &str = "/links";
 
     /// Collects the current values for this process.

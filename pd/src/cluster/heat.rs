@@ -7,8 +7,8 @@ use rutile_proto::pdpb::RegionLoad;
 
 /// Number of windows for which a report holds. It bridges the gap that a change of the leader causes.
 const REPORT_TTL_WINDOWS: u64 = 4;
-/// Number of windows for which a report may cause a move or a split. When a load ends, its reports expire one after the
-/// other, and the last ones would appear to be all of it.
+/// Number of windows for which a report may cause a move or a split. When a load ends, its reports expire one
+/// after the other, and the regions with the last reports would appear to carry the whole load.
 const REPORT_FRESH_WINDOWS: u64 = 2;
 
 /// The load of a region, as known to PD.

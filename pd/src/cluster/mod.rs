@@ -297,7 +297,8 @@ impl RaftCluster {
         }
     }
 
-    /// Records that a region is being split at `keys` because of its load. The next PD leader does not know that.
+    /// Records that a region is being split at `keys` because of its load. The record is not replicated, so
+    /// the next PD leader does not have it.
     pub fn add_load_bounds(&self, keys: &[Bytes]) {
         self.view.write().regions.add_load_bounds(keys);
     }

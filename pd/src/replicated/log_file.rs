@@ -35,7 +35,7 @@ pub struct LogFile {
 }
 
 impl LogFile {
-    /// Atomically creates or replaces a file with one that contains `records`. The caller syncs the directory.
+    /// Atomically creates or replaces a file, so that it contains `records`. The caller syncs the directory.
     ///
     /// # Errors
     ///

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 /// One member's view of the group. All ids are Raft ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// The voters. In a joint configuration, those of both halves.
+    /// The voters. In a joint configuration, the voters of both halves.
     pub voters: BTreeSet<u64>,
     /// The members that receive the log but do not vote.
     pub learners: BTreeSet<u64>,
     /// The members that respond and have nearly the whole log. Only the leader knows them.
     pub caught_up: BTreeSet<u64>,
-    /// Whether no change can be proposed now, because one is in progress or this member is not the leader.
+    /// Whether no change can be proposed now, because another change is in progress or this member is not the
+    /// leader.
     pub is_changing: bool,
 }
 

@@ -121,7 +121,8 @@ pub struct GroupStats {
     pub syncs: AtomicU64,
     /// Total duration of the synced log writes, in microseconds.
     pub sync_us: AtomicU64,
-    /// Each member with the last index that it has persisted. Only the leader knows those of the others.
+    /// Each member with the last index that it has persisted. Only the leader knows the indexes of the other
+    /// members.
     pub matched: Mutex<Vec<(u64, u64)>>,
 }
 

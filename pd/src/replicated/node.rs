@@ -65,7 +65,7 @@ pub enum RaftRequest {
     TransferLeader(u64),
     /// Sets the replacement members that should become voters.
     SetSuccessors(Vec<u64>),
-    /// Proposes a membership change, unless the voters and learners differ from those that it was planned for.
+    /// Proposes a membership change, unless the voters and learners have changed since it was planned.
     ChangeMembers(Box<Membership>, MemberChange),
     /// Replaces the snapshot and the log, unless they have been replaced more often than this.
     Rewrite(u64),
@@ -94,8 +94,8 @@ pub(super) struct RaftNode {
     /// Send times of the outstanding heartbeats that renew the lease when acknowledged.
     heartbeats: HashMap<u64, Instant>,
     next_heartbeat: u64,
-    /// The last term in which this member has offered its leadership to another. It holds no lease in the rest of that
-    /// term, because the offer may arrive at any time.
+    /// The last term in which this member has offered its leadership to another member. This member holds no
+    /// lease in the rest of that term, because the offer may arrive at any time.
     transfer_term: u64,
     /// Vote requests are ignored until this time, because a leader may hold a lease that this member has
     /// acknowledged. Raft ensures this only while it knows the leader, which it forgets on a restart and on any
@@ -416,8 +416,8 @@ impl RaftNode {
         }
     }
 
-    /// Proposes a change. One that affects several voters passes through a joint configuration, which the leader
-    /// leaves by itself.
+    /// Proposes a change. A change that affects several voters passes through a joint configuration, which
+    /// the leader leaves by itself.
     fn propose_member_change(&mut self, seen: &Membership, change: &MemberChange) {
         let current = self.membership();
         if current.is_changing || (&current.voters, &current.learners) != (&seen.voters, &seen.learners) {

@@ -95,11 +95,11 @@ pub struct NodeReport {
 /// A node's role in PD's Raft group, in ascending order of its fitness to be preferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PdRole {
-    /// It has no vote.
+    /// The node's PD member has no vote.
     Learner,
-    /// It votes.
+    /// The node's PD member votes.
     Voter,
-    /// It leads.
+    /// The node's PD member is the leader.
     Leader,
 }
 
@@ -283,8 +283,9 @@ impl Affinity {
             return;
         }
         self.active_at_ms = now_ms;
-        // Clients that wait for each answer are many times faster beside the leaders, so the rates alone would take
-        // evenly spread clients for those of one node.
+        // A client that waits for each answer is many times faster on the node that has the leaders. Judged
+        // by statement rates alone, evenly spread clients would therefore seem to be concentrated on that
+        // node.
         let connections =
             reports.iter().map(|(_, report)| report.busy_connections).fold(0, u64::saturating_add);
         let busiest = reports.iter().find(|(_, report)| {
@@ -418,8 +419,8 @@ fn is_live(view: &ClusterView<'_>, region: &RegionInfo, peer: &Peer) -> bool {
         && view.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Up)
 }
 
-/// Returns the stores of a region's voters after one of them has moved to `target`. Those that stay must be live, and the
-/// replicas must not get closer to each other.
+/// Returns the stores of a region's voters after one of them has moved to `target`. The voters that stay must
+/// be live, and the replicas must not get closer to each other.
 fn voters_with(view: &ClusterView<'_>, region: &RegionInfo, target: &StoreView) -> Option<BTreeSet<StoreId>> {
     let peers = &region.meta.peers;
     let labels = &view.location_labels;

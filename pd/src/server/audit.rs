@@ -10,7 +10,8 @@ use super::nodes::HEARTBEAT_PATH;
 /// Maximum length of a logged URI.
 const URI_BYTES_MAX: usize = 512;
 
-/// Middleware that logs each successful request that may change something, except those that nodes send by themselves.
+/// Middleware that logs each successful request that may change something, except the requests that nodes
+/// send by themselves.
 pub async fn log_change(request: Request, next: Next) -> Response {
     let path = request.uri().path();
     if !path.starts_with("/pd/api/")

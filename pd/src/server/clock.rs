@@ -148,7 +148,8 @@ impl Timekeeper {
         }
     }
 
-    /// Returns a lower bound of the cluster time: the one that was last replicated, from when this member saw it.
+    /// Returns a lower bound of the cluster time: the last replicated time, plus the time that has passed
+    /// since this member first saw it.
     fn observe_floor(&self) -> Reading {
         let saved_us = (self.roster.store.system_get_u64(SAVED_TIME_KEY) * 1000) as i64;
         let mut floor = self.floor.lock();
@@ -182,7 +183,8 @@ impl Timekeeper {
         if stores.iter().any(|store| store.state() == StoreState::Tombstone) {
             self.roster.founding_peers.lock().clear();
         }
-        // Their stores cannot vote in their place yet: a store is registered before it answers.
+        // The stores of the founding peers cannot vote in place of the peers yet, because a store is
+        // registered before it answers.
         let peers = self.roster.founding_peers.lock().clone();
         if !peers.is_empty() {
             return Electorate { others: peers, are_stores: false, votes_min: 2, may_be_waiting: true };

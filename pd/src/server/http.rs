@@ -227,7 +227,7 @@ async fn metrics(State(service): Service) -> String {
     render_metrics(&service) + &rutile_net::Vitals::metrics() + &findings
 }
 
-/// Returns PD's own metrics in the Prometheus text format, without those that every process has.
+/// Returns PD's own metrics in the Prometheus text format, without the metrics that every process has.
 #[must_use]
 pub fn render_metrics(service: &PdService) -> String {
     // Only the leader has these values.

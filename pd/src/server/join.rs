@@ -69,7 +69,8 @@ pub struct JoinOptions {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum NodeDescription {
-    /// The node has not joined a cluster. `addresses` are those that it was given, with its own.
+    /// The node has not joined a cluster. `addresses` holds the addresses that the node was given, and its
+    /// own address.
     New {
         incarnation: u64,
         addresses: BTreeSet<String>,

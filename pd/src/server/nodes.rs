@@ -28,8 +28,8 @@ pub(super) const RECOVERED_WITHOUT_NODE: &str = "the cluster was recovered witho
     recovery plan, run `rutile recover --plan` on it, and otherwise use an empty data directory";
 /// HTTP path of a node's heartbeats.
 pub(super) const HEARTBEAT_PATH: &str = "/pd/api/v1/nodes/heartbeat";
-/// The acknowledged index that is reported to a node whose data directory has rejoined since. Only a copy can still have
-/// that id, and it thus takes itself for outdated.
+/// The acknowledged index that is reported to a node whose data directory has rejoined since. Only a copy of
+/// the directory can still have the old id, and this index makes the copy conclude that it is outdated.
 pub(super) const BEYOND_ANY_LOG: u64 = u64::MAX;
 /// Interval between the leader's checks of the membership.
 const MANAGEMENT_INTERVAL: Duration = Duration::from_millis(200);

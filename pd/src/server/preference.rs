@@ -1,8 +1,9 @@
 //! The replicated record of the [preferred node](crate::schedule::affinity): the leader updates it, and every node reads
 //! its own copy.
 //!
-//! A node relies on its copy only within a lease from its last heartbeat, and only if the copy is as new as the leader's
-//! was then. A node that was cut off or paused therefore does not take itself for preferred after it has been replaced.
+//! A node relies on its copy only within a lease from its last heartbeat, and only if the copy is as new as
+//! the leader's record was at that heartbeat. A node that was cut off or paused therefore does not take
+//! itself for preferred after it has been replaced.
 
 use rutile_proto::ids::StoreId;
 
@@ -38,7 +39,7 @@ pub(super) fn leader_preferences(
     leader_state.scheduling.affinity.lock().leader_preferences(preference, now_ms)
 }
 
-/// Changes the record if that is due.
+/// Chooses the preferred node anew, and stores the record if the choice has changed.
 pub(super) async fn update(roster: &Roster, leader_state: &LeaderState) -> Result<()> {
     // No heartbeat may renew a node's lease between the decision to replace it and the write.
     let _guard = leader_state.nodes_lock.lock().await;

@@ -38,7 +38,7 @@ pub(super) async fn observe(State(service): State<Arc<PdService>>) -> Result<Jso
     }
 }
 
-/// Describes all members. Those that lack the entry at index `target` are behind.
+/// Describes all members. Members that lack the entry at index `target` are behind.
 fn progress_towards(roster: &Roster, target: u64) -> PdProgress {
     let group = roster.store.membership();
     let matched = roster.store.stats().matched.lock().clone();

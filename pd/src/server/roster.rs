@@ -266,7 +266,8 @@ impl Roster {
             .map_err(Status::failed_precondition)
     }
 
-    /// Validates the introduction of another node. One without a record may be newer than the local state.
+    /// Validates the introduction of another node. A node without a record is accepted, because it may have
+    /// joined after the last entry that this member has applied.
     fn check_node_introduction(&self, other: &Introduction) -> std::result::Result<(), String> {
         let name = &other.name;
         let local_name = &self.config.name;
@@ -300,14 +301,15 @@ impl Roster {
         }
     }
 
-    /// Falls back to the recorded address of a node that cannot be reached at the one that it introduced.
+    /// Falls back to the recorded address of a node that cannot be reached at the address in its
+    /// introduction.
     pub fn forget_node_introduction(&self, id: u64) {
         if self.members.is_node && self.node(id).is_some() {
             self.introductions.lock().retain(|_, other| other.successor_id != id);
         }
     }
 
-    /// Returns the version that a member has named in its latest introduction.
+    /// Returns the release that a member has named in its latest introduction.
     pub fn introduced_release(&self, name: &str) -> Option<Release> {
         self.introductions.lock().get(name).and_then(|other| Release::parse(&other.version))
     }

@@ -130,7 +130,7 @@ impl PdService {
         Ok(self.leader_state()?.cluster.clone())
     }
 
-    /// Checks this member's release against the cluster release, as far as it knows that.
+    /// Checks this member's release against the cluster release, as far as this member knows it.
     ///
     /// # Errors
     ///

@@ -18,7 +18,8 @@ use crate::schedule::view::{REGIONS_PER_ROUND, location_labels};
 
 /// Pause between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// The least number of voters, and of locations, with which a group can survive the loss of one.
+/// The least number of voters, and of locations, with which a group can survive the loss of one voter or
+/// location.
 const REDUNDANCY_MIN: usize = 3;
 
 /// Each store's location, such as `zone=a`, by the widest label that has enough values.
@@ -66,7 +67,7 @@ fn missing_labels(labels: &[String], stores: &Stores) -> Vec<String> {
     messages
 }
 
-/// Returns the stores of a region's voters. In a joint state, they are those of the new configuration.
+/// Returns the stores of a region's voters. In a joint state, the voters of the new configuration count.
 fn voter_stores(region: &RegionInfo) -> Vec<StoreId> {
     let peers = region.meta.peers.iter();
     let voters = peers.filter(|peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter));

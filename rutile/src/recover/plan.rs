@@ -113,7 +113,7 @@ impl RecoveryPlan {
     }
 }
 
-/// Checks that the reports are those of distinct survivors of the `chosen` member's cluster.
+/// Checks that the reports come from distinct survivors of the `chosen` member's cluster.
 fn check_reports(
     chosen: &MemberReport,
     members: &[MemberReport],

@@ -10,8 +10,8 @@ const HEARTBEAT_POSITION: u8 = 2;
 
 /// Returns the ROTATE event that announces the file and position of the following events.
 ///
-/// The first one of a stream has a checksum only if the replica has asked for checksums. Those that follow a
-/// FORMAT_DESCRIPTION event always have one.
+/// The first such event of a stream has a checksum only if the replica has asked for checksums. The ROTATE
+/// events that follow a FORMAT_DESCRIPTION event always have one.
 #[must_use]
 pub fn artificial_rotate(server_id: u32, file: &str, position: u64, has_checksum: bool) -> Vec<u8> {
     let body = [&position.to_le_bytes(), file.as_bytes()].concat();

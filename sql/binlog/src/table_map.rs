@@ -126,7 +126,7 @@ impl TableMap {
     }
 }
 
-/// Returns the fields of `binlog_row_metadata = FULL` in MySQL's order. Those that do not apply are empty.
+/// Returns the fields of `binlog_row_metadata = FULL` in MySQL's order. Fields that do not apply are empty.
 fn optional_metadata(table: &TableInfo, columns: &[&ColumnInfo]) -> [(u8, Vec<u8>); 10] {
     let types = || columns.iter().map(|column| &column.ty);
     let of_type = |tp| types().filter(move |ty| ty.tp == tp);

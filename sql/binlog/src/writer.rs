@@ -257,7 +257,7 @@ impl EventWriter {
         }
     }
 
-    /// Sets the transaction length in the GTID event, if that is still in the buffer.
+    /// Sets the transaction length in the GTID event, if the event is still in the buffer.
     fn end_transaction(&mut self) {
         let Some(offset) = self.gtid_offset.take() else { return };
         let transaction = &mut self.buffer[offset..];

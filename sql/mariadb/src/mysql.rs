@@ -16,7 +16,7 @@ pub struct Ignored {
 }
 
 impl Ignored {
-    /// Returns those of a version of MySQL.
+    /// Returns the clauses that a version of MySQL ignores.
     pub fn by_mysql(version: (u16, u16, u16)) -> Ignored {
         Ignored { checks: version < (8, 0, 16), column_references: version < (9, 0, 0) }
     }

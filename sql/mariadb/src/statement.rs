@@ -46,7 +46,7 @@ pub fn subject(statement: &[u8], context: Context<'_>) -> Option<Subject> {
     Head::parse(&sql, 0).subject(&sql)
 }
 
-/// Translates a statement of MariaDB. One that needs no translation is returned as it is.
+/// Translates a statement of MariaDB. A statement that needs no translation is returned as it is.
 ///
 /// # Errors
 ///

@@ -164,7 +164,8 @@ pub fn is_administrative(grant: &[u8]) -> bool {
     privileges.iter().all(|privilege| privilege.object == GLOBAL_LEVEL && privilege.name != "SELECT")
 }
 
-/// Returns whether a statement is a partial revoke, or a global grant, which lifts those of its privileges.
+/// Returns whether a statement is a partial revoke, or a global grant, which lifts the partial revokes of its
+/// privileges.
 pub fn affects_partial_revokes(grant: &[u8]) -> bool {
     Privilege::list(grant).iter().any(Privilege::affects_partial_revokes)
 }

@@ -140,7 +140,7 @@ pub struct Definition {
     settings: Option<String>,
     /// In the character set of that session.
     pub statements: Vec<Vec<u8>>,
-    /// It is a view that does not work on the source either.
+    /// The object is a view that does not work on the source either.
     is_invalid: bool,
 }
 

@@ -41,7 +41,8 @@ pub trait ReplicaHost: Send + Sync {
     /// position.
     fn save(&self, checkpoint: Checkpoint) -> HostFuture<'_, ()>;
 
-    /// Stores a position after transactions that change no row. Others store theirs in [`POSITION_VARIABLE`].
+    /// Stores a position after transactions that change no row. A transaction that changes rows stores its
+    /// position through [`POSITION_VARIABLE`].
     fn advance(&self, position: BinlogPosition) -> HostFuture<'_, ()>;
 
     /// Names the schema change that is about to run. The name is stored with its effect, until the position

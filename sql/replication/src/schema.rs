@@ -89,7 +89,7 @@ impl Table {
         }
     }
 
-    /// Returns the indexes of columns, or `None` if one is generated.
+    /// Returns the indexes of columns, or `None` if any of the columns is generated.
     pub fn indexes_of(&self, names: &[String]) -> Option<Vec<usize>> {
         let index = |name: &String| self.columns.iter().position(|column| is_same_column(&column.name, name));
         names.iter().map(index).collect()

@@ -21,7 +21,8 @@ pub const SESSION_SETUP: &str = "SET NAMES utf8mb4, time_zone = '+00:00', \
 /// The largest value of `max_allowed_packet`.
 pub const PACKET_BYTES_MAX: usize = 1 << 30;
 
-/// The last version of MySQL whose comments MariaDB runs. The translation handles those with versions of its own.
+/// The last version of MySQL whose comments MariaDB runs. The translation handles the comments with MariaDB's
+/// own versions.
 const MARIADB_COMMENT_VERSION_MAX: u32 = 50_699;
 
 /// Further session settings, where the source has them.
@@ -400,7 +401,7 @@ pub fn text(row: &Row, index: usize) -> String {
     String::from_utf8_lossy(&row.get::<Option<Vec<u8>>, _>(index).flatten().unwrap_or_default()).into_owned()
 }
 
-/// Converts an error, and names the privilege if the lack of one has caused it.
+/// Converts an error, and names the privilege if a missing privilege has caused the error.
 pub fn needs(privilege: &str, error: &mysql_async::Error) -> Error {
     let converted = client_error(error);
     if ACCESS_ERRORS.contains(&error_code(error)) {

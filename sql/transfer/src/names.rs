@@ -56,7 +56,7 @@ impl SourceNames {
         Ok(names)
     }
 
-    /// Checks a name against those that have been added.
+    /// Checks a name against the names that have been added.
     ///
     /// # Errors
     ///

@@ -111,8 +111,8 @@ pub fn with_current(action: impl FnOnce(&Task)) {
     });
 }
 
-/// A request to another process. It counts for a statement that both begins and ends it, so one that is abandoned or left
-/// to a background task does not.
+/// A request to another process. The request is counted only for a statement that both begins and ends it. A
+/// request that is abandoned, or left to a background task, is therefore not counted.
 #[derive(Clone, Copy)]
 #[must_use]
 pub struct RoundTrip {

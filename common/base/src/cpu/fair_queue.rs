@@ -40,7 +40,7 @@ impl<T> FairQueue<T> {
         &mut self.lanes[index]
     }
 
-    /// Appends an item to those of its group.
+    /// Appends an item to the queue of its group.
     pub fn push(&mut self, group: &Arc<Group>, item: T) {
         self.lane(group).items.push_back(item);
     }

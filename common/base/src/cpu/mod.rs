@@ -212,7 +212,7 @@ fn enqueue(group: &Arc<Group>) -> oneshot::Receiver<Turn> {
     receiver
 }
 
-/// Waits for a turn. Returns `None` after half a second without one. This is cancel-safe.
+/// Waits for a turn. Returns `None` if no turn comes within half a second. This is cancel-safe.
 pub async fn turn(group: &Arc<Group>) -> Option<Turn> {
     if !is_contended() {
         return Some(Turn { id: None });

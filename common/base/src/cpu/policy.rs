@@ -83,8 +83,8 @@ impl<T> Policy<T> {
         self.short_cores
     }
 
-    /// Returns the cores for long work. Short work counts twice, because Raft, applying and the kernel work for it too.
-    /// Up to one more core stays free, so that it need not wait for one.
+    /// Returns the cores for long work. Short work counts twice, because Raft, applying and the kernel work
+    /// for it too. Up to one more core stays free, so that short work need not wait for a core.
     pub fn allowed_cores(&self) -> f64 {
         let short = 2.0 * self.short_cores;
         (self.cores - short - short.min(1.0)).max(LONG_SHARE_MIN * self.cores)
@@ -148,8 +148,8 @@ impl<T> Policy<T> {
             || ((self.turns.len() as f64) < self.allowed_cores() && self.balance_seconds >= 0.0)
     }
 
-    /// Removes the waiters whose turn it is, and returns them with the ids of their turns. Those that fail `is_waiting`
-    /// are discarded.
+    /// Removes the waiters whose turn it is, and returns them with the ids of their turns. Waiters that fail
+    /// `is_waiting` are discarded.
     pub fn grant(&mut self, now: Instant, is_waiting: impl Fn(&T) -> bool) -> Vec<(u64, Arc<Group>, T)> {
         self.turns.retain(|(_, granted_at)| now - *granted_at < TURN_TIME_MAX);
         let mut grants = Vec::new();

@@ -114,7 +114,7 @@ impl Task {
         self.round_trip_clock.count()
     }
 
-    /// Ends a statement. One that is too short to be worth a [`Task::begin_statement`] counts too.
+    /// Ends a statement. A statement that is too short to be worth a [`Task::begin_statement`] counts too.
     pub fn end_statement(&self) {
         let mut state = self.state.lock();
         if !self.is_demoted() {

@@ -32,7 +32,7 @@ struct BudgetCounters {
 }
 
 impl MemoryBudget {
-    /// Creates a budget of `limit_bytes` that is not part of another.
+    /// Creates a budget of `limit_bytes` that has no parent.
     #[must_use]
     pub fn new(limit_bytes: usize) -> Arc<MemoryBudget> {
         MemoryBudget::with_parent(None, limit_bytes)
@@ -53,8 +53,8 @@ impl MemoryBudget {
         Arc::new(MemoryBudget { parent, counters })
     }
 
-    /// Returns a budget that shares this one's limit and usage, but has another parent. A tracker can thus be charged to two
-    /// budgets of which neither contains the other.
+    /// Returns a budget that shares the limit and the usage of `self`, but has another parent. A tracker can
+    /// thus be charged to two budgets of which neither contains the other.
     #[must_use]
     pub fn under(&self, parent: &Arc<MemoryBudget>) -> Arc<MemoryBudget> {
         Arc::new(MemoryBudget { parent: Some(Arc::clone(parent)), counters: Arc::clone(&self.counters) })

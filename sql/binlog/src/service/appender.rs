@@ -59,8 +59,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Waits for an append, and adds those that are already queued, up to `count_max` in all. Returns `None` at the end
-    /// of the queue.
+    /// Waits for an append, and adds the appends that are already queued, up to `count_max` in all. Returns
+    /// `None` at the end of the queue.
     ///
     /// # Errors
     ///

@@ -350,7 +350,7 @@ impl Binlog {
         Arc::clone(&self.head.borrow())
     }
 
-    /// Caches a head unless a later one is known, and wakes those who wait for it.
+    /// Caches a head unless a later head is known, and wakes the tasks that wait for a new head.
     fn observe(&self, head: Head) -> Arc<Head> {
         let head = Arc::new(head);
         self.head.send_if_modified(|cached| {

@@ -106,7 +106,7 @@ impl Binlog {
     ///
     /// # Errors
     ///
-    /// Returns error 1236 if the replica lacks a purged transaction or has one that the log does not.
+    /// Returns error 1236 if the replica lacks a purged transaction or has a transaction that the log lacks.
     pub fn read_after(
         self: &Arc<Self>,
         mut executed: Vec<Range<u64>>,

@@ -215,7 +215,7 @@ impl<'a> TableContents<'a> {
     }
 }
 
-/// Events in memory, preceded by those in a spill file.
+/// Events in memory, preceded by the events in a spill file.
 struct Spool {
     events: EventWriter,
     file: Option<Arc<SpillFile>>,

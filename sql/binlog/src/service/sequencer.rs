@@ -161,8 +161,8 @@ impl Binlog {
         }
     }
 
-    /// Stops the log that began at `since` on all servers. Retries until that is stored, because the next sequencer
-    /// would continue after the gap.
+    /// Stops the log that began at `since` on all servers. Retries until the incident is stored, because the
+    /// next sequencer would continue after the gap.
     async fn stop_at_incident(&self, since: u64, cause: &Error) {
         tracing::error!(error = %cause, "the binary log has stopped: turn it off and on, and provision the replicas again");
         let stop = |head: &mut Head| {
@@ -215,7 +215,8 @@ impl Binlog {
             if head.is_running() {
                 self.hold_safe_point(Timestamp(head.checkpoint)).await?;
             }
-            // The log may have been turned off in the meantime. One that has stopped never resumes at its checkpoint.
+            // The log may have been turned off in the meantime. A log that has stopped never resumes at its
+            // checkpoint.
             if self.poll().await?.is_running() {
                 let files = storage::files(&snapshot, &head).await?;
                 let first =

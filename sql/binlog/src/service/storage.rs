@@ -201,7 +201,7 @@ impl Head {
     ///
     /// # Errors
     ///
-    /// Fails with error 1236 if one has.
+    /// Fails with error 1236 if an incident has stopped the log.
     pub fn check_no_incident(&self) -> Result<()> {
         let Some(incident) = &self.incident else { return Ok(()) };
         Err(read_error(format!(
@@ -250,7 +250,8 @@ impl Head {
 pub struct Chunk {
     /// The address of the first byte.
     pub start: u64,
-    /// The last transaction that starts before the chunk, followed by those that start in it.
+    /// The last transaction that starts before the chunk, followed by the transactions that start in the
+    /// chunk.
     pub marks: Vec<Mark>,
     pub data: Vec<u8>,
 }

@@ -31,7 +31,7 @@ struct Tail {
     /// The address of `data`.
     start: u64,
     data: Vec<u8>,
-    /// The last transaction that starts before `data`, followed by those that start in it.
+    /// The last transaction that starts before `data`, followed by the transactions that start in `data`.
     marks: Vec<Mark>,
 }
 
@@ -207,8 +207,8 @@ impl<'a> LogWriter<'a> {
         Ok(())
     }
 
-    /// Begins a transaction whose row events take `rows_bytes`, unless that is 0. `None` stands for a row that could not be
-    /// encoded, and appends an incident instead.
+    /// Begins a transaction whose row events take `rows_bytes`, unless the size is 0. `None` stands for a row
+    /// that could not be encoded, and appends an incident instead.
     fn begin_rows(&mut self, commit_ts: Timestamp, rows_bytes: Option<u64>) -> Option<EventWriter> {
         match rows_bytes {
             None => {
@@ -312,7 +312,7 @@ impl<'a> LogWriter<'a> {
         events
     }
 
-    /// Closes the file, and starts one whose number is larger by `step`.
+    /// Closes the file, and starts a file whose number is larger by `step`.
     fn rotate(&mut self, now: Timestamp, step: u32) {
         let number = self.file.number.saturating_add(step);
         let created_ms = now.physical_ms();

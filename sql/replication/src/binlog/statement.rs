@@ -61,14 +61,14 @@ pub enum Effect {
     XaEnd(String),
     XaCommit(String),
     XaRollback(String),
-    /// It changes followed objects. A spatial reference system is not listed.
+    /// The statement changes followed objects. A spatial reference system is not listed.
     Definition(Vec<Changed>),
     Accounts,
-    /// It does not concern the copy.
+    /// The statement does not concern the copy.
     Nothing,
-    /// It is unknown, and is skipped.
+    /// The statement is unknown, and is skipped.
     Unknown,
-    /// It concerns the copy, but cannot be applied, for this reason.
+    /// The statement concerns the copy, but cannot be applied, for this reason.
     Refused(&'static str),
 }
 
@@ -320,7 +320,7 @@ impl LoggedStatement {
         }
     }
 
-    /// Returns whether a statement that changes rows may change those of a followed database.
+    /// Returns whether a statement that changes rows may change the rows of a followed database.
     fn may_change_rows(&self, scope: &Scope) -> bool {
         let tokens = self.tokens(usize::MAX);
         let qualifier = |at: usize| {

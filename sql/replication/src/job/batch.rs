@@ -77,7 +77,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// Returns whether the row count and the message of the statement's result are those of a faithful copy.
+    /// Returns whether the row count and the message of the statement's result are what a faithful copy would
+    /// report.
     pub fn is_confirmed(&self, affected: u64, info: &str) -> bool {
         let number = |label: &str| info.split_once(label)?.1.split_whitespace().next()?.parse::<u64>().ok();
         match self.expected {

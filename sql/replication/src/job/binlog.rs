@@ -42,7 +42,7 @@ pub struct Barrier {
     /// `None` for a statement on accounts.
     pub changed: Option<Vec<Changed>>,
     pub id: StatementId,
-    /// The position after its transaction, unless that has further events.
+    /// The position after the statement's transaction, unless the transaction has further events.
     pub position: BinlogPosition,
     /// Takes the tables as they are afterwards. The reader keeps the earlier ones if it is dropped.
     pub reply: oneshot::Sender<Targets>,
@@ -113,7 +113,7 @@ impl Feed {
         Ok(Feed { receiver, reader: tokio::spawn(reader.run(cursor, sender)), items: VecDeque::new() })
     }
 
-    /// Receives what has arrived, up to a full batch. Waits until that is full or has the end of a
+    /// Receives what has arrived, up to a full batch. Waits until the batch is full or has the end of a
     /// transaction.
     pub async fn fill(&mut self) {
         let mut bytes: usize = self.items.iter().map(|(_, bytes)| bytes).sum();
@@ -139,8 +139,8 @@ impl Feed {
         }
     }
 
-    /// Takes the next batch: whole transactions, up to the first whose position `is_last`. If there is none,
-    /// it takes a part of one, which ends at its barrier or failure.
+    /// Takes the next batch: whole transactions, up to the first whose position `is_last`. If no whole
+    /// transaction has arrived, it takes the beginning of a transaction, up to the first barrier or failure.
     pub fn take(&mut self, is_last: impl Fn(&BinlogPosition) -> bool) -> Vec<Item> {
         let mut count = None;
         for (index, (item, _)) in self.items.iter().enumerate() {
@@ -167,9 +167,9 @@ impl Feed {
 #[derive(Default)]
 struct Transaction {
     is_begun: bool,
-    /// It lasts until an event that ends it. Otherwise it is a single statement.
+    /// The transaction lasts until an event that ends it. Otherwise it is a single statement.
     is_open: bool,
-    /// It comes from the copy's own cluster.
+    /// The transaction comes from the copy's own cluster.
     is_own: bool,
     has_rows: bool,
     statements: u32,
@@ -183,7 +183,7 @@ impl Transaction {
     }
 }
 
-/// A table map, and the decoder of its table if that is applied.
+/// A table map, and the decoder of its table if the table's changes are applied.
 struct Mapped {
     event: Vec<u8>,
     decoder: Option<RowDecoder>,
@@ -198,7 +198,8 @@ struct Reader {
     own_uuid: Option<[u8; 16]>,
     targets: Targets,
     maps: HashMap<u64, Mapped>,
-    /// The position after the last whole transaction, and after the one that is being read.
+    /// The position after the last whole transaction, and in `next` the position after the transaction that
+    /// is being read.
     position: BinlogPosition,
     next: BinlogPosition,
     txn: Transaction,
@@ -250,7 +251,8 @@ impl Reader {
     }
 
     fn read(&mut self, event: &Event, cursor: &Cursor) -> Result<()> {
-        // Events that the server makes up for this stream, and those within a compressed one, have no offset.
+        // Events that the server makes up for this stream, and the events within a compressed transaction,
+        // have no offset.
         if matches!(self.next, BinlogPosition::File(..)) && event.header().log_pos() > 0 {
             let end = cursor.event_end();
             if end.contains(&self.next) {

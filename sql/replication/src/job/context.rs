@@ -142,8 +142,8 @@ impl Job {
         self.host.save(checkpoint).await.map_err(Error::Connection)
     }
 
-    /// Reads the tables of the copy. While that is incomplete, it first drops those that must be copied again,
-    /// such as the `changed` ones.
+    /// Reads the tables of the copy. While the copy is incomplete, this first drops the tables that must be
+    /// copied again, such as the `changed` tables.
     pub async fn targets(&self, changed: &[Changed]) -> Result<Targets> {
         let mut conn = self.connect().await?;
         let mut schema = Schema::read(&mut conn, &self.scope).await?;

@@ -78,7 +78,7 @@ impl CopiedTables {
         self.tables.retain(|_, progress| !progress.is_loose);
     }
 
-    /// Forgets the tables that are `changed`, and those that the binary log cannot keep equal to the
+    /// Forgets the tables that are `changed`, and the tables that the binary log cannot keep equal to the
     /// source's.
     pub fn prune(&mut self, schema: &Schema, changed: &[Changed]) {
         let scope = &schema.scope;

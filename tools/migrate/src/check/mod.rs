@@ -102,7 +102,7 @@ impl Check {
         self.source.name_case()
     }
 
-    /// Runs the check on a new, empty server, and prints the report. Fails if that has a problem.
+    /// Runs the check on a new, empty server, and prints the report. Fails if the report has a problem.
     pub async fn run(&self, temporary: SocketAddr) -> Result<()> {
         let source = &self.source;
         let scope = &self.scope;

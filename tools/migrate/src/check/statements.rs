@@ -1,8 +1,8 @@
 //! Tries the sampled statements on the temporary server.
 //!
-//! They are prepared, not run, except for plain assignments to session variables. One that fails is prepared on the
-//! source too, in a read-only session, to tell a difference from a statement that fails anywhere. Its `sql_mode` is
-//! unknown, so the likely ones are tried in turn.
+//! They are prepared, not run, except for plain assignments to session variables. A statement that fails is
+//! prepared on the source too, in a read-only session, to tell a difference from a statement that fails
+//! anywhere. A statement's `sql_mode` is unknown, so the likely modes are tried in turn.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -46,7 +46,7 @@ enum Outcome {
     Accepted,
     /// The sample is incomplete.
     Untried,
-    /// It fails on the source too, or uses tables that are not migrated.
+    /// The statement fails on the source too, or uses tables that are not migrated.
     Irrelevant,
     Refused(Level, String),
 }
@@ -156,7 +156,8 @@ impl Trial<'_> {
             if (lacks_object || code == UNKNOWN_ROUTINE) && qualifiers(&sample.sql).iter().any(is_other) {
                 return Ok(Outcome::Irrelevant);
             }
-            // WordPress, for one, sets the modes that it has read from the server, without those that it dislikes.
+            // WordPress, for one, sets the modes that it has read from the server, without the modes that it
+            // dislikes.
             let inherited = split_modes(self.source.variable("sql_mode")).1;
             if code == WRONG_VALUE && inherited.iter().any(|mode| reason.contains(*mode)) {
                 let reason = format!(
@@ -169,7 +170,8 @@ impl Trial<'_> {
                 Some((code, _)) if !UNDECIDED_ERRORS.contains(&code) => {}
                 // A procedure is missing on both sides, or its definition has been reported.
                 Some(_) if lacks_object || reason.contains(": PROCEDURE ") => {}
-                // It is no built-in function there either. Only an account that may run it learns whether it exists.
+                // The function is not built into the source either. Only an account that may run a stored
+                // function learns whether it exists.
                 Some((EXECUTE_DENIED, denial)) if names_same_function(&reason, &denial) => {
                     let reason = format!(
                         "{reason}; it is not built into the source either, and may be missing there too"
@@ -234,7 +236,7 @@ impl Trial<'_> {
     }
 }
 
-/// Returns whether Rutile's error for an `unknown` function names the one that the source's `denial` does.
+/// Returns whether Rutile's error for an `unknown` function names the same function as the source's `denial`.
 fn names_same_function(unknown: &str, denial: &str) -> bool {
     let name = unknown.split_once(": FUNCTION ").and_then(|(_, rest)| rest.strip_suffix(" does not exist"));
     let denial = denial.replace('`', "").to_lowercase();

@@ -36,7 +36,7 @@ async fn read_columns(conn: &mut Conn, databases: &[String]) -> Result<Columns> 
     Ok(columns)
 }
 
-/// Compares the source's tables with those that they have become, and checks the source's version and settings.
+/// Compares the source's tables with their copies, and checks the source's version and settings.
 pub async fn check(
     source: &Source,
     databases: &[String],

@@ -43,7 +43,7 @@ use super::control::{JobControl, no_job, read_status};
 use super::paired::Migration;
 use super::verify::{Verification, compare_all, compare_changed, compare_unpaired};
 
-/// It waits for as long as the lock of a dead SQL server may last.
+/// Takes the lock of the cutover. The statement waits for as long as the lock of a dead SQL server may last.
 const TAKE_LOCK: &str = "SELECT GET_LOCK('rutile_cutover', 30)";
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 10;
@@ -586,7 +586,7 @@ impl Cutover<'_> {
             self.turn_back().await?;
         }
         let Sides { old, new } = &self.sides;
-        // It must not apply anything of the new side once that follows it again.
+        // The old side must not apply anything from the new side once the new side follows it again.
         old.detach().await?;
         new.resume().await?;
         old.open(&[], &[], self.record.has_scheduler).await?;

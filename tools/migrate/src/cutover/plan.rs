@@ -88,8 +88,8 @@ async fn events(side: &Side) -> Result<Vec<(TableName, String, bool)>> {
         .collect())
 }
 
-/// Returns the statements that give the events of `new` the status of those of `old`. A replica disables what it
-/// receives.
+/// Returns the statements that give each event of `new` the status that it has on `old`. A replica disables
+/// what it receives.
 pub async fn event_changes(old: &Side, new: &Side) -> Result<Vec<String>> {
     let wanted = events(old).await?;
     let mut statements = Vec::new();

@@ -47,14 +47,15 @@ pub enum Goal<'a> {
     Open {
         has_scheduler: bool,
     },
-    /// It knows how to reach this leader, but applies nothing. MySQL and MariaDB have also logged in there.
+    /// The server knows how to reach this leader, but applies nothing. MySQL and MariaDB have also logged in
+    /// there.
     Prepared(&'a ReplicaSettings),
     /// The server's replication is started.
     Started,
     /// The server's replication is connected, and has no error.
     Following,
     Applied(&'a BinlogPosition),
-    /// It applies nothing, even after a restart.
+    /// The server applies nothing, even after a restart.
     Stopped,
     /// The server's replication is deleted.
     Detached,
@@ -145,7 +146,8 @@ impl Side {
         Ok(self.low_counters(wanted).await?.iter().map(raise).collect())
     }
 
-    /// Returns whether the server is in a state. Fails if its replication has an error that prevents that.
+    /// Returns whether the server is in a state. Fails if its replication has an error that keeps it from
+    /// reaching the state.
     pub async fn is(&self, goal: Goal<'_>) -> Result<bool> {
         let mut conn = self.server.connect().await?;
         self.observe(&mut conn, goal).await

@@ -18,7 +18,7 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// A row: its floating-point values, and a hash of the others.
+/// A row: its floating-point values, and a hash of its other values.
 struct RowSummary {
     hash: u64,
     floats: Vec<f64>,
@@ -136,9 +136,10 @@ impl Answer {
         self.has_same_totals(other) && self.anagram_sum == other.anagram_sum
     }
 
-    /// Returns whether the rows may stand at `offset` of a query's full result. `up` and `down` are the first `window` rows
-    /// of that, with ties in ascending and in descending order, so a group of ties ends where both have had the same rows.
-    /// Returns `None` if the rows fit as far as can be determined, but the window ends too early.
+    /// Returns whether the rows may stand at `offset` of a query's full result. `up` and `down` are the first
+    /// `window` rows of the full result, with ties in ascending and in descending order, so a group of ties
+    /// ends where both have had the same rows. Returns `None` if the rows fit as far as can be determined,
+    /// but the window ends too early.
     pub fn fits(&self, offset: usize, up: &Answer, down: &Answer, window: usize) -> Option<bool> {
         let end = offset + self.rows.len();
         let mut start = 0;

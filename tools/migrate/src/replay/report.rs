@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Further digests are counted as one.
+/// Maximum number of digests in a report. All further digests are counted together.
 const DIGESTS_MAX: usize = 20_000;
 /// The number of digests without a difference in the text.
 const TEXT_DIGESTS_MAX: usize = 30;
@@ -122,7 +122,8 @@ impl Report {
         lines
     }
 
-    /// Returns whether each digest differs, and its cells. Those that differ come first, and then the most frequent.
+    /// Returns whether each digest differs, and its cells. Digests that differ come first, and then the most
+    /// frequent.
     fn rows(&self) -> Vec<(bool, [String; 7])> {
         let mut digests: Vec<_> = self.digests.iter().collect();
         digests.sort_by_key(|(_, results)| (results.differences.is_empty(), Reverse(results.count)));

@@ -191,8 +191,8 @@ pub struct Usage {
     pub is_unversioned: bool,
 }
 
-/// The source's views, functions and tables, by their names in lower case. Those of all databases count as one, which
-/// can only set more statements aside.
+/// The source's views, functions and tables, by their names in lower case. Objects of the same name in
+/// different databases are not told apart, which can only set more statements aside.
 #[derive(Default)]
 pub struct Objects {
     stored_functions: HashSet<String>,
@@ -294,7 +294,7 @@ impl Objects {
         Ok(objects)
     }
 
-    /// Adds definitions. Each inherits the properties of those that it names.
+    /// Adds definitions. Each definition inherits the properties of the objects that it names.
     fn add(&mut self, definitions: &[Definition], is_unsafe: impl Fn(&Definition) -> bool) {
         let mut has_grown = true;
         while std::mem::take(&mut has_grown) {

@@ -107,8 +107,8 @@ pub async fn compare_unpaired(migration: &Migration, jobs: usize) -> Result<Veri
     compare(migration, Extent::Unpaired, jobs).await
 }
 
-/// Compares the rows that differed in `since`, and those that either side has logged after it. If the logs do not tell,
-/// it compares everything.
+/// Compares the rows that differed in `since`, and the rows that either side has logged after it. If the logs
+/// do not tell, it compares everything.
 ///
 /// `since` may come from another job between the same servers, or from [`compare_unpaired`].
 pub async fn compare_changed(
@@ -287,7 +287,7 @@ async fn compare_without_job(control: &JobControl, args: &VerifyArgs) -> Result<
 
 /// Rows of a table that are still to be compared.
 enum Part {
-    /// Those that meet a condition.
+    /// The rows that meet a condition.
     Selected(String),
     /// Those above a value of the range field, or all.
     Rest(Option<String>),

@@ -173,7 +173,7 @@ fn is_same_json(a: &[u8], b: &[u8]) -> bool {
         && a_numbers.iter().zip(&b_numbers).all(|(a, b)| (a - b).abs() <= a.abs() * JSON_ERROR_MAX)
 }
 
-/// Matches the rows of which the source has a surplus with those of which the copy has one.
+/// Matches the source's surplus rows with the copy's surplus rows.
 fn explain(pair: &Pair, surplus: HashMap<Values, i64>, report: &mut impl FnMut(&Values, Difference)) {
     let mut groups: BTreeMap<Values, [BTreeMap<Values, u64>; 2]> = BTreeMap::new();
     for (row, count) in surplus.into_iter().filter(|(_, count)| *count != 0) {
