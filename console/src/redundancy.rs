@@ -274,7 +274,7 @@ fn stores_behind(progress: &Progress) -> BTreeMap<StoreId, String> {
 pub enum CatchUp {
     /// The node has all entries that its leaders had.
     Done,
-    /// A leader has found it behind, or it has not taken over all replicas of the node that it replaces.
+    /// A leader has found the node behind, or the node has not taken over all replicas of the node that it replaces.
     Behind,
     /// A leader is missing, which need not be the node's fault.
     Unknown,

@@ -40,7 +40,8 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
         } @else {
             .card.heat {
                 @for strip in &strips {
-                    @let (name, (key, share)) = (keys::name(strip.owner, &schema), &strip.hottest);
+                    @let name = keys::name(strip.owner, &schema);
+                    @let (key, share) = &strip.hottest;
                     p {
                         b { (name) }
                         @if *share >= HOT_KEY_SHARE_MIN {

@@ -106,9 +106,10 @@ async fn operator(State(service): Service, Path(region): Path<RegionId>) -> ApiR
 
 async fn cancel_operator(State(service): Service, Path(region): Path<RegionId>) -> ApiResult {
     let leader_state = service.leader_state()?;
-    match leader_state.scheduling.controller.lock().cancel(region) {
-        true => Ok(Json(json!("The pending operator is canceled."))),
-        false => Err(ApiError::NotFound(format!("region {region} has no running operator"))),
+    if leader_state.scheduling.controller.lock().cancel(region) {
+        Ok(Json(json!("The pending operator is canceled.")))
+    } else {
+        Err(ApiError::NotFound(format!("region {region} has no running operator")))
     }
 }
 

@@ -49,9 +49,10 @@ macro_rules! implement_pd_client {
                 &self,
                 heartbeats: mpsc::Receiver<pdpb::RegionHeartbeatRequest>,
             ) -> Result<BoxStream<'static, Result<pdpb::RegionHeartbeatResponse>>> {
-                match self.service.is_leader() {
-                    true => self.local.region_heartbeats(heartbeats).await,
-                    false => self.remote.region_heartbeats(heartbeats).await,
+                if self.service.is_leader() {
+                    self.local.region_heartbeats(heartbeats).await
+                } else {
+                    self.remote.region_heartbeats(heartbeats).await
                 }
             }
         }

@@ -37,7 +37,7 @@ struct Member {
 enum Action {
     /// The member is part of the new timeline already.
     Keep,
-    /// The replica becomes the only voter.
+    /// The member becomes the only voter.
     Force,
     SetAside,
 }

@@ -548,7 +548,8 @@ async fn pooled_start_timestamp_is_neither_a_snapshot_nor_a_commit_bound() {
     let playground = playground(|_| ()).await;
     let direct = playground.client();
     let (transport, client) = HoldingTransport::connect(&playground).await;
-    let (row, other) = (key("row", 1), key("row", 2));
+    let row = key("row", 1);
+    let other = key("row", 2);
     let is_pooled = async || {
         client.timestamp().await.unwrap();
         let earlier = direct.timestamp().await.unwrap();

@@ -70,7 +70,8 @@ pub async fn compare(
     }
     let mut copy = temporary.connect("").await?;
     for name in COMPARED.split(' ').chain(LIMITS.split(' ')) {
-        let (Some(wanted), Some(actual)) = (wanted_value(source, name), values.get(name)) else { continue };
+        let Some(wanted) = wanted_value(source, name) else { continue };
+        let Some(actual) = values.get(name) else { continue };
         let number = wanted.parse::<u64>().ok();
         if LIMITS.split(' ').any(|limit| limit == name) && number <= actual.parse::<u64>().ok() {
             continue;

@@ -54,7 +54,8 @@ pub async fn check(
         if source.flavor != Flavor::Rutile && !engine.eq_ignore_ascii_case("InnoDB") {
             engines.push(format!("{name} ({engine})"));
         }
-        let (Some(original), Some(copy)) = (originals.get(name), copies.get(name)) else { continue };
+        let Some(original) = originals.get(name) else { continue };
+        let Some(copy) = copies.get(name) else { continue };
         if original.len() != copy.len() {
             types.push(format!("{name} ({} columns become {})", original.len(), copy.len()));
             continue;
