@@ -1,4 +1,5 @@
-//! An assessment of the cluster's health: a survey, the progress of the voters, and the findings that follow from both.
+//! An assessment of the cluster's health: a survey, the progress of the voters, and the findings that follow
+//! from both.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -67,8 +68,9 @@ impl Assessment {
         Assessment { survey, findings, progress, depth, finished_at: Instant::now() }
     }
 
-    /// Assesses the cluster fully. A lag without a known cause may be due to a leader transfer or a busy moment, and an
-    /// outage to an election, so the assessment is then repeated once. Takes up to about 20 seconds.
+    /// Assesses the cluster fully. A lag without a known cause may be due to a leader transfer or a busy
+    /// moment, and an outage to an election, so the assessment is then repeated once. Takes up to about 20
+    /// seconds.
     pub async fn settled(client: &Client, peers: &Peers) -> Assessment {
         let first = Assessment::take(client, peers, Depth::Full).await;
         if !first.may_pass_soon() {
@@ -115,8 +117,8 @@ impl Console {
         Arc::new(Assessment::take(&self.instance.client, self.instance.catalog.peers(), depth).await)
     }
 
-    /// Assesses the cluster periodically, for the metrics. While the registry can be read, only the server that is
-    /// assigned the monitoring goes to full depth. Runs until dropped.
+    /// Assesses the cluster periodically, for the metrics. While the registry can be read, only the server
+    /// that is assigned the monitoring goes to full depth. Runs until dropped.
     pub(crate) async fn run_assessments(&self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -142,7 +144,8 @@ impl Console {
         }
     }
 
-    /// Returns the health metrics: the findings of the latest periodic assessment, and any newer ones of this process.
+    /// Returns the health metrics: the findings of the latest periodic assessment, and any newer ones of this
+    /// process.
     pub(crate) fn health_metrics(&self) -> String {
         let latest = self.assessment.lock().clone();
         let age_s = latest.as_ref().map_or(self.started_at, |latest| latest.finished_at).elapsed().as_secs();

@@ -56,9 +56,9 @@ pub(crate) async fn add_findings(client: &Client, survey: &Survey, findings: &mu
     }
 }
 
-/// Returns whether all voters are damaged or fenced in every region that is damaged on a store. A store forgets all its
-/// gaps at once, so it must first get back the keys of any other region. A region without a majority that is not fenced
-/// needs an unsafe recovery instead, which may find the keys in a fenced replica.
+/// Returns whether all voters are damaged or fenced in every region that is damaged on a store. A store
+/// forgets all its gaps at once, so it must first get back the keys of any other region. A region without a
+/// majority that is not fenced needs an unsafe recovery instead, which may find the keys in a fenced replica.
 fn has_no_intact_source(
     store_id: StoreId,
     damaged: &BTreeMap<StoreId, LostKeys>,

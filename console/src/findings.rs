@@ -45,7 +45,8 @@ impl Findings {
         self.0.push(check.finding(severity, message));
     }
 
-    /// Adds the processes' own findings. A node has been asked at several addresses, and is named by the first.
+    /// Adds the processes' own findings. A node has been asked at several addresses, and is named by the
+    /// first.
     fn add_reported(&mut self, processes: &[ProcessStatus]) {
         let answers =
             || processes.iter().filter_map(|process| Some((process, process.vitals.as_ref().ok()?)));

@@ -40,8 +40,8 @@ struct HotSpot {
     load: u64,
 }
 
-/// Returns a finding for each hot spot, hottest first. It reads the whole catalog if there are any, so it is not part of
-/// the periodic assessments. TiKV's PD reports none.
+/// Returns a finding for each hot spot, hottest first. It reads the whole catalog if there are any, so it is
+/// not part of the periodic assessments. TiKV's PD reports none.
 pub async fn findings(client: &Client, survey: &Survey) -> Vec<Finding> {
     let Some((_, leader)) = survey.topology.members.first().filter(|_| !client.is_on_tikv()) else {
         return Vec::new();

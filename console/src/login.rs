@@ -1,8 +1,8 @@
 //! Console authentication. MySQL accounts with the PROCESS privilege may log in.
 //!
 //! A session is a signed cookie that is valid on every server of the cluster. It ends when it expires, the
-//! password changes or the user logs out. The account, and the client certificate that it requires, are rechecked on
-//! every request.
+//! password changes or the user logs out. The account, and the client certificate that it requires, are
+//! rechecked on every request.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,7 +25,8 @@ use crate::Console;
 const SESSION_TTL_S: u64 = 12 * 3600;
 /// The key of the [`EndedSessions`].
 const ENDED_SESSIONS_KEY: &[u8] = b"mconsole/e";
-/// Time after which a request relies on the server's copy of them, because the console must work without the cluster.
+/// Time after which a request relies on the server's copy of them, because the console must work without the
+/// cluster.
 const ENDED_SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The IDs of the sessions that have logged out, each with its expiry in Unix seconds.
@@ -88,7 +89,8 @@ fn signed_payload(claim: &str, account: &Account) -> Vec<u8> {
     [claim.as_bytes(), account.name.host.as_bytes(), &account.auth].join(&0)
 }
 
-/// Returns the account and its privileges if it is currently allowed to log in from `host` over this connection.
+/// Returns the account and its privileges if it is currently allowed to log in from `host` over this
+/// connection.
 fn find_login_account(
     console: &Console,
     user: &str,

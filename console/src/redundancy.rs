@@ -1,5 +1,5 @@
-//! Decides from the observed progress which processes can be stopped, and whether a node has caught up. Performs no
-//! I/O.
+//! Decides from the observed progress which processes can be stopped, and whether a node has caught up.
+//! Performs no I/O.
 //!
 //! A process can be stopped if each Raft group in which it votes has a majority of other voters that are *usable*: they
 //! have answered, are not behind, have no disqualifying finding and no broken link. Stores count as a whole, which
@@ -102,7 +102,8 @@ impl<'a> Redundancy<'a> {
         targets
     }
 
-    /// Returns the reasons why stopping `target` would interrupt the service. There are none if it can be stopped.
+    /// Returns the reasons why stopping `target` would interrupt the service. There are none if it can be
+    /// stopped.
     #[must_use]
     pub fn obstacles(&self, target: &Target) -> Vec<String> {
         let mut reasons = BTreeSet::new();
@@ -202,7 +203,8 @@ impl<'a> Redundancy<'a> {
     }
 }
 
-/// Returns why the `remaining` voters of a group, each given by its defect, are not a usable majority of all `voters`.
+/// Returns why the `remaining` voters of a group, each given by its defect, are not a usable majority of all
+/// `voters`.
 fn lacking_majority(group: &str, voters: usize, remaining: Vec<Option<String>>) -> Vec<String> {
     if 2 * remaining.len() <= voters {
         return vec![format!("{group} would keep only {} of {voters} voters", remaining.len())];
@@ -223,8 +225,8 @@ fn member_address<'a>(topology: &'a Topology, member: &MemberProgress) -> Option
     topology.members.iter().find(|(name, _)| *name == member.name).map(|(_, address)| address.as_str())
 }
 
-/// Returns the voters of all regions. A follower's view counts only if its leader has not answered, because a removed
-/// replica that hibernates knows obsolete voters.
+/// Returns the voters of all regions. A follower's view counts only if its leader has not answered, because a
+/// removed replica that hibernates knows obsolete voters.
 fn current_sets(progress: &Progress) -> Vec<&VoterSet> {
     let mut sets = Vec::new();
     for (id, store) in &progress.stores {
@@ -274,7 +276,8 @@ fn stores_behind(progress: &Progress) -> BTreeMap<StoreId, String> {
 pub enum CatchUp {
     /// The node has all entries that its leaders had.
     Done,
-    /// A leader has found the node behind, or the node has not taken over all replicas of the node that it replaces.
+    /// A leader has found the node behind, or the node has not taken over all replicas of the node that it
+    /// replaces.
     Behind,
     /// A leader is missing, which need not be the node's fault.
     Unknown,

@@ -148,7 +148,8 @@ impl ProcessStatus {
         ProcessStatus::new(&name, address, with_timeout(request).await, before_ms)
     }
 
-    /// Probes the SQL servers whose leases are valid. The others have stopped or failed, and need not come back.
+    /// Probes the SQL servers whose leases are valid. The others have stopped or failed, and need not come
+    /// back.
     async fn probe_sql_servers(client: &Client, peers: &Peers) -> rutile_error::Result<Vec<ProcessStatus>> {
         let read_at = Instant::now();
         let ts = client.timestamp().await?;
@@ -190,7 +191,8 @@ impl ProcessStatus {
     }
 }
 
-/// Returns how many milliseconds this process's time is behind the cluster's, and the clock history. TiKV has neither.
+/// Returns how many milliseconds this process's time is behind the cluster's, and the clock history. TiKV has
+/// neither.
 async fn read_cluster_clock(client: &Client, topology: &Topology) -> Option<(i64, ClockHistory)> {
     if topology
         .stores
@@ -217,7 +219,8 @@ pub struct Survey {
     pub backups: Vec<BackupTask>,
     /// The release that is enabled for the SQL servers, which is the last to be raised.
     pub enabled_release: Option<Release>,
-    /// The differences between the `SYSTEM` time zones of the SQL servers, which can exist until an upgrade is finalized.
+    /// The differences between the `SYSTEM` time zones of the SQL servers, which can exist until an upgrade
+    /// is finalized.
     pub time_zone_disagreement: Option<String>,
     /// Why the binary log has stopped, if it has.
     pub binlog_incident: Option<String>,

@@ -78,8 +78,8 @@ pub struct DataKey(Arc<Inner>);
 
 struct Inner {
     secret: Prk,
-    /// The salt of the records that this instance seals. It is random, so no restart, lost tail or restored copy of a
-    /// directory repeats a nonce under one key.
+    /// The salt of the records that this instance seals. It is random, so no restart, lost tail or restored
+    /// copy of a directory repeats a nonce under one key.
     salt: Salt,
     sealing: LessSafeKey,
     sealed_count: AtomicU64,
@@ -120,7 +120,8 @@ impl DataKey {
         StreamCipher::new(UnboundCipherKey::from(self.0.secret.expand(&info, &AES_256).expect("a short key")))
     }
 
-    /// Encrypts and authenticates a record. `context` is not stored, and must be the same when it is unsealed.
+    /// Encrypts and authenticates a record. `context` is not stored, and must be the same when it is
+    /// unsealed.
     ///
     /// The result consists of the salt, the nonce, the ciphertext and the tag.
     #[must_use]

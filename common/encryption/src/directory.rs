@@ -1,6 +1,7 @@
 //! Opening and converting a directory, which is either wholly encrypted or not at all.
 //!
-//! Except for [`check_directory`], the caller must hold the lock that keeps other processes out of the directory.
+//! Except for [`check_directory`], the caller must hold the lock that keeps other processes out of the
+//! directory.
 
 use std::path::Path;
 
@@ -9,12 +10,13 @@ use crate::error::{Error, Result};
 use crate::key_file::{self, CONVERTING_KEY_FILE, DirectoryState, KEY_FILE};
 use crate::master::MasterKey;
 
-/// Checks that `master` fits a directory, and returns its key if it has one. Writes nothing, and `dir` need not exist.
-/// `has_data` says whether the directory has been used.
+/// Checks that `master` fits a directory, and returns its key if it has one. Writes nothing, and `dir` need
+/// not exist. `has_data` says whether the directory has been used.
 ///
 /// # Errors
 ///
-/// Fails if the key is missing or wrong, if there is a key for unencrypted data, or if a conversion is unfinished.
+/// Fails if the key is missing or wrong, if there is a key for unencrypted data, or if a conversion is
+/// unfinished.
 pub fn check_directory(dir: &Path, master: Option<&MasterKey>, has_data: bool) -> Result<Option<DataKey>> {
     match (DirectoryState::of(dir)?, master) {
         (DirectoryState::Converting, _) => Err(Error::Converting { dir: dir.to_owned() }),
@@ -37,8 +39,8 @@ pub fn open_directory(dir: &Path, master: Option<&MasterKey>, has_data: bool) ->
     master.map(|master| master.adopt(dir, KEY_FILE, is_new)).transpose()
 }
 
-/// Starts or resumes the conversion of a directory, and returns its key, or `None` if it is encrypted already. The
-/// directory cannot be opened until [`finish_conversion`].
+/// Starts or resumes the conversion of a directory, and returns its key, or `None` if it is encrypted
+/// already. The directory cannot be opened until [`finish_conversion`].
 ///
 /// # Errors
 ///

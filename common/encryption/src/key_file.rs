@@ -1,7 +1,7 @@
 //! The key file of a directory, which holds its data key, wrapped by a master key.
 //!
-//! A line has the format, the id of the master key and the sealed data key. The file has that line twice, since nothing
-//! in the directory can be read without it. It is only ever replaced atomically.
+//! A line has the format, the id of the master key and the sealed data key. The file has that line twice,
+//! since nothing in the directory can be read without it. It is only ever replaced atomically.
 
 use std::fs::{self, File};
 use std::io::Write;

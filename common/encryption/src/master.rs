@@ -1,7 +1,8 @@
 //! The master key of a process, and its rotation.
 //!
-//! The operator puts a new key at the top of the source, and keeps the previous one below it until every directory has
-//! been rewrapped. A crash at any point thus leaves each key file wrapped by a key that the source supplies.
+//! The operator puts a new key at the top of the source, and keeps the previous one below it until every
+//! directory has been rewrapped. A crash at any point thus leaves each key file wrapped by a key that the
+//! source supplies.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -74,8 +75,8 @@ impl MasterKey {
         self.0.id.lock().clone()
     }
 
-    /// Reads the source again, and wraps the keys of all open directories with its first key. Blocks, and is safe to
-    /// repeat.
+    /// Reads the source again, and wraps the keys of all open directories with its first key. Blocks, and is
+    /// safe to repeat.
     ///
     /// # Errors
     ///
@@ -97,7 +98,8 @@ impl MasterKey {
         Ok(DataKey::new(&key_file::read(dir, name, &self.0.state.lock().keys)?.0))
     }
 
-    /// Returns the data key in a key file, after wrapping it with the current key. With `is_new`, creates the file.
+    /// Returns the data key in a key file, after wrapping it with the current key. With `is_new`, creates the
+    /// file.
     pub(crate) fn adopt(&self, dir: &Path, name: &str, is_new: bool) -> Result<DataKey> {
         let mut state = self.0.state.lock();
         let (secret, position) = if is_new { (random(), 0) } else { key_file::read(dir, name, &state.keys)? };

@@ -101,7 +101,8 @@ fn polled_pipe() -> io::Result<(File, io::PipeWriter)> {
     Ok((File::from(OwnedFd::from(reader)), writer))
 }
 
-/// Waits for the command's exit, and not for the end of its output, which an agent that it has started may keep open.
+/// Waits for the command's exit, and not for the end of its output, which an agent that it has started may
+/// keep open.
 fn run(command: &str, timeout: Duration) -> io::Result<Vec<u8>> {
     let (stdout, to_stdout) = polled_pipe()?;
     let (stderr, to_stderr) = polled_pipe()?;

@@ -165,7 +165,8 @@ pub const DISK_STALLED: Check = Check::new(
 .failing_ready()
 .disqualifying();
 
-/// A disk is too full for writes. The process stays ready, because reads work and freeing space takes a connection.
+/// A disk is too full for writes. The process stays ready, because reads work and freeing space takes a
+/// connection.
 pub const DISK_FULL: Check = Check::new("disk-full", "disks", "Enlarge the disk, add a store, DROP or DELETE data, or run PURGE BINARY LOGS. Writes then resume by themselves.").disqualifying();
 
 /// A disk is nearly full.

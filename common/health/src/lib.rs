@@ -1,8 +1,9 @@
 //! The health model: findings, and the registry through which the components of a process report them.
 //!
 //! A component [registers](register) a source, which is called on each request. So it also works while the
-//! component's own thread hangs, and a finding ends together with its cause. The findings of a process decide its
-//! `/ready`, and are part of its `/vitals`, from which `rutile doctor`, the console and the alerts get them.
+//! component's own thread hangs, and a finding ends together with its cause. The findings of a process decide
+//! its `/ready`, and are part of its `/vitals`, from which `rutile doctor`, the console and the alerts get
+//! them.
 //!
 //! The model only reports: nothing is repaired, stopped or scheduled because of a finding.
 
@@ -64,7 +65,8 @@ impl Check {
         Check { is_cluster_wide: true, ..self }
     }
 
-    /// Creates a finding of this check. The message of a source need not name its process, which is shown before it.
+    /// Creates a finding of this check. The message of a source need not name its process, which is shown
+    /// before it.
     #[must_use]
     pub fn finding(&self, severity: Severity, message: impl Into<String>) -> Finding {
         Finding {
@@ -117,8 +119,8 @@ impl Drop for Registration {
 
 /// Registers a source of findings about this process.
 ///
-/// The source runs for every request for `/ready`, so it may only read atomics and briefly held locks. It should
-/// capture a `Weak` if its state owns the registration.
+/// The source runs for every request for `/ready`, so it may only read atomics and briefly held locks. It
+/// should capture a `Weak` if its state owns the registration.
 pub fn register(source: impl Fn(&mut Vec<Finding>) + Send + Sync + 'static) -> Registration {
     let source: Source = Arc::new(source);
     SOURCES.lock().push(Arc::clone(&source));

@@ -1,7 +1,7 @@
 //! The answers of stores and PD to the question "has every voter got what its leader had when I asked?".
 //!
-//! This barrier needs no constant for an acceptable lag, and nothing is remembered between two questions. It also finds
-//! a follower that answers heartbeats but drops entries.
+//! This barrier needs no constant for an acceptable lag, and nothing is remembered between two questions. It
+//! also finds a follower that answers heartbeats but drops entries.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ pub const WAIT: Duration = Duration::from_secs(3);
 pub struct StoreProgress {
     pub store_id: StoreId,
     pub voter_sets: Vec<VoterSet>,
-    /// The followers that lack entries of the regions which this store leads, and the store itself if it has not
-    /// applied what was committed.
+    /// The followers that lack entries of the regions which this store leads, and the store itself if it has
+    /// not applied what was committed.
     pub behind: Vec<Behind>,
     /// The number of its replicas that know no leader.
     pub leaderless: u64,

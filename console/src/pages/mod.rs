@@ -237,7 +237,8 @@ fn document(title: &str, is_live: bool, body: &Markup) -> Html<String> {
     Html(page.into_string())
 }
 
-/// Renders a table that scrolls horizontally on narrow screens. Shows `empty_text` instead if there are no rows.
+/// Renders a table that scrolls horizontally on narrow screens. Shows `empty_text` instead if there are no
+/// rows.
 fn table(label: &str, titles: &[&str], rows: &Markup, empty_text: &str) -> Markup {
     html! {
         @if rows.0.is_empty() { p.quiet { (empty_text) } } @else {

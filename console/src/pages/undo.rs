@@ -1,5 +1,5 @@
-//! Undo page: the recent transactions on a table, and the preview of a reversal. Both are statements of the logged-in
-//! account, which therefore sees only what it may read. The page changes nothing.
+//! Undo page: the recent transactions on a table, and the preview of a reversal. Both are statements of the
+//! logged-in account, which therefore sees only what it may read. The page changes nothing.
 
 use std::time::Duration;
 

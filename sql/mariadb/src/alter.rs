@@ -114,7 +114,8 @@ pub(super) fn split(sql: &Rewrite<'_>, start: usize) -> (Vec<Span>, Span) {
     (sql.items(start..end), end..sql.end())
 }
 
-/// Removes `IF [NOT] EXISTS` from the clauses whose condition holds, and the other clauses that have one entirely.
+/// Removes `IF [NOT] EXISTS` from the clauses whose condition holds, and the other clauses that have one
+/// entirely.
 fn resolve_conditions(sql: &mut Rewrite<'_>, start: usize, mut table: Table) {
     let (clauses, _) = split(sql, start);
     for clause in clauses.iter().filter(|clause| clause.len() > 1) {
@@ -158,7 +159,8 @@ fn drop_element(sql: &Rewrite<'_>, clause: &Span, table: &mut Table) -> Option<S
     Some(name)
 }
 
-/// Returns the elements that a clause defines. Translates a clause that defines none, and applies it to `table`.
+/// Returns the elements that a clause defines. Translates a clause that defines none, and applies it to
+/// `table`.
 fn read_clause(
     sql: &mut Rewrite<'_>,
     clause: &Span,
@@ -207,7 +209,8 @@ fn read_clause(
     elements
 }
 
-/// Makes a new UUID or INET column that has no default start with the value that it has in MariaDB's existing rows.
+/// Makes a new UUID or INET column that has no default start with the value that it has in MariaDB's existing
+/// rows.
 fn fill_existing_rows(sql: &mut Rewrite<'_>, head: &Head, element: &Span) {
     let ty = element.start + 1;
     let attributes = columns::attributes(sql, element);
@@ -249,7 +252,8 @@ fn rebuild_index(sql: &mut Rewrite<'_>, key: &Key, columns: &[Column], changes: 
     clauses
 }
 
-/// Returns the clauses that make a CHECK constraint of the definition `current` follow the changes of its columns.
+/// Returns the clauses that make a CHECK constraint of the definition `current` follow the changes of its
+/// columns.
 fn rebuild_check(
     sql: &mut Rewrite<'_>,
     current: &mut Rewrite<'_>,
@@ -271,8 +275,8 @@ fn rebuild_check(
         }
     }
     let removal = format!("DROP CHECK {}", quote_name(name));
-    // In MariaDB, a constraint in the definition of a column ends with that definition. Only those have generated
-    // names here.
+    // In MariaDB, a constraint in the definition of a column ends with that definition. Only those have
+    // generated names here.
     if is_redefined == Some(true) && name.contains("_chk_") {
         sql.note(Some(name), "the CHECK constraint of a column's old definition is dropped, as in MariaDB");
         vec![removal]

@@ -4,7 +4,8 @@ use rutile_types::{Charset, Collation};
 
 use super::rewrite::Rewrite;
 
-/// The languages of the `uca1400` collations in the order of their ids, each with its code in the `0900` collations.
+/// The languages of the `uca1400` collations in the order of their ids, each with its code in the `0900`
+/// collations.
 const LANGUAGES: [(&str, &str); 25] = [
     ("", ""),
     ("icelandic", "is"),

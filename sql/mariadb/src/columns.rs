@@ -130,7 +130,8 @@ pub(super) fn is_same_name(a: &str, b: &str) -> bool {
     a.to_lowercase() == b.to_lowercase()
 }
 
-/// Returns the tokens of a column definition after the name of its type, without its reference and its position.
+/// Returns the tokens of a column definition after the name of its type, without its reference and its
+/// position.
 pub(super) fn attributes(sql: &Rewrite<'_>, span: &Span) -> Span {
     let start = span.start + 2;
     start..sql.find(start..span.end, &["REFERENCES", "FIRST", "AFTER"]).unwrap_or(span.end)
@@ -201,7 +202,8 @@ fn is_variable(sql: &Rewrite<'_>, at: usize) -> bool {
     matches!(sql.kind(at), Tok::UserVar | Tok::AtAt)
 }
 
-/// Translates the default value at a position. MySQL needs parentheses around most of what MariaDB allows there.
+/// Translates the default value at a position. MySQL needs parentheses around most of what MariaDB allows
+/// there.
 pub(super) fn translate_default(sql: &mut Rewrite<'_>, start: usize, column: &Column) {
     let mut at = start + usize::from(matches!(sql.kind(start), Tok::Minus | Tok::Plus));
     let is_prefix = sql.word(at).starts_with('_') || sql.is_any(at, &["DATE", "TIME", "TIMESTAMP"]);

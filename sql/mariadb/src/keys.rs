@@ -1,8 +1,8 @@
 //! Indexes and constraints.
 //!
-//! MariaDB enforces a unique key that is too long for an index through a hidden hash column. Here its long parts become
-//! functional key parts with the SHA-256 of their sort keys, so the collation still decides what is a duplicate, and the
-//! table keeps its columns.
+//! MariaDB enforces a unique key that is too long for an index through a hidden hash column. Here its long
+//! parts become functional key parts with the SHA-256 of their sort keys, so the collation still decides what
+//! is a duplicate, and the table keeps its columns.
 
 use rutile_parser::ast::quote_name;
 use rutile_parser::lexer::Tok;

@@ -1,11 +1,11 @@
 //! Translates MariaDB's statements and values to MySQL's dialect, for dumps and for replication.
 //!
-//! [`translate`] is a pure function of a statement and its [`Context`]. It edits single tokens, so comments, strings
-//! and everything that it does not know keep their bytes. Rutile's parser then has the last word: a result that it
-//! rejects is [`Untranslatable`]. A [`Report`] summarizes the outcomes of many statements.
+//! [`translate`] is a pure function of a statement and its [`Context`]. It edits single tokens, so comments,
+//! strings and everything that it does not know keep their bytes. Rutile's parser then has the last word: a
+//! result that it rejects is [`Untranslatable`]. A [`Report`] summarizes the outcomes of many statements.
 //!
-//! The session that runs the results must first run [`SESSION_SETUP`]. The settings of a binlog event are converted by
-//! [`sql_mode_names`] and [`collation_by_id`], and the values in its rows by [`PluginType`].
+//! The session that runs the results must first run [`SESSION_SETUP`]. The settings of a binlog event are
+//! converted by [`sql_mode_names`] and [`collation_by_id`], and the values in its rows by [`PluginType`].
 //!
 //! [`strip_clauses`] makes the few edits that the statements in MySQL's own binlog need.
 

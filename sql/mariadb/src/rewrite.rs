@@ -1,4 +1,5 @@
-//! A statement that is being translated: its [tokens](TokenEditor), its context, and what has been found in it.
+//! A statement that is being translated: its [tokens](TokenEditor), its context, and what has been found in
+//! it.
 
 use std::ops::Deref;
 
@@ -26,7 +27,8 @@ pub struct Context<'a> {
     pub origin: Origin,
     /// The default database.
     pub database: &'a str,
-    /// The collation of the statement's database. If it is empty, tables that name none are taken to be `utf8mb4`.
+    /// The collation of the statement's database. If it is empty, tables that name none are taken to be
+    /// `utf8mb4`.
     pub database_collation: &'a str,
     /// The names of MariaDB's `sql_mode`, separated by commas.
     pub sql_mode: &'a str,
@@ -34,8 +36,8 @@ pub struct Context<'a> {
     pub source_version: u32,
     /// The character set of the statement. `None` stands for UTF-8.
     pub client_charset: Option<Charset>,
-    /// For `ALTER TABLE` and `CREATE INDEX`: the table's `SHOW CREATE TABLE` on the target before the statement, if the
-    /// table exists.
+    /// For `ALTER TABLE` and `CREATE INDEX`: the table's `SHOW CREATE TABLE` on the target before the
+    /// statement, if the table exists.
     pub table: Option<&'a [u8]>,
 }
 
@@ -81,7 +83,8 @@ pub(super) struct Index {
     pub is_unique: bool,
 }
 
-/// The verbs of the statements of which only the first token is read. Rows are never translated, and can be many.
+/// The verbs of the statements of which only the first token is read. Rows are never translated, and can be
+/// many.
 const ROW_VERBS: [&str; 2] = ["INSERT", "REPLACE"];
 
 /// A statement that is being translated, and what has been found in it.
@@ -152,7 +155,8 @@ impl<'a> Rewrite<'a> {
         self.editor = read(text, self.options());
     }
 
-    // The edits are not reached through `DerefMut`, which would keep their arguments from reading the statement.
+    // The edits are not reached through `DerefMut`, which would keep their arguments from reading the
+    // statement.
     pub fn replace(&mut self, span: Span, text: &str) {
         self.editor.replace(span, text);
     }

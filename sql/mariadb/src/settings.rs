@@ -16,7 +16,8 @@ const MODES: &str = "REAL_AS_FLOAT PIPES_AS_CONCAT ANSI_QUOTES IGNORE_SPACE IGNO
     ERROR_FOR_DIVISION_BY_ZERO TRADITIONAL NO_AUTO_CREATE_USER HIGH_NOT_PRECEDENCE NO_ENGINE_SUBSTITUTION \
     PAD_CHAR_TO_FULL_LENGTH EMPTY_STRING_IS_NULL SIMULTANEOUS_ASSIGNMENT TIME_ROUND_FRACTIONAL";
 
-/// Returns MariaDB's names for the `sql_mode` of a binlog event. Translate `SET sql_mode = 'names'` to apply it.
+/// Returns MariaDB's names for the `sql_mode` of a binlog event. Translate `SET sql_mode = 'names'` to apply
+/// it.
 pub fn sql_mode_names(bits: u64) -> String {
     let modes = MODES.split(' ').enumerate().filter(|(bit, _)| bits & (1 << *bit) != 0);
     modes.map(|(_, name)| name).collect::<Vec<_>>().join(",")

@@ -40,7 +40,8 @@ impl std::fmt::Display for Untranslatable {
 
 impl std::error::Error for Untranslatable {}
 
-/// Returns the object that a statement is about. For a table, it says whose definition [`Context::table`] needs.
+/// Returns the object that a statement is about. For a table, it says whose definition [`Context::table`]
+/// needs.
 pub fn subject(statement: &[u8], context: Context<'_>) -> Option<Subject> {
     let sql = read(statement, context);
     Head::parse(&sql, 0).subject(&sql)
@@ -188,7 +189,8 @@ fn translate_body(sql: &mut Rewrite<'_>, head: &Head) {
     }
 }
 
-/// Returns whether Oracle mode changes the meaning of a definition. MariaDB prints tables and views in its own dialect.
+/// Returns whether Oracle mode changes the meaning of a definition. MariaDB prints tables and views in its
+/// own dialect.
 fn is_mode_dependent(sql: &Rewrite<'_>, head: &Head) -> bool {
     head.is_program()
         || (sql.context.origin == Origin::Binlog && matches!(head.noun.as_str(), "table" | "view"))

@@ -63,7 +63,8 @@ impl Table {
         self.keys.push(key.clone());
     }
 
-    /// Translates an element that has been added. Returns the definition of an index that must be added with it.
+    /// Translates an element that has been added. Returns the definition of an index that must be added with
+    /// it.
     pub fn translate(&mut self, sql: &mut Rewrite<'_>, element: &Span) -> Option<String> {
         if let Some(at) = sql.find(element.clone(), &["REFERENCES"]) {
             let (database, table) = sql.qualified_name(at + 1);

@@ -1,5 +1,5 @@
-//! The types `UUID`, `INET4` and `INET6`, which MariaDB implements as plugins. They become strings that hold the text
-//! that MariaDB shows, so clients and dumps see the same values.
+//! The types `UUID`, `INET4` and `INET6`, which MariaDB implements as plugins. They become strings that hold
+//! the text that MariaDB shows, so clients and dumps see the same values.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -49,8 +49,8 @@ impl PluginType {
         }
     }
 
-    /// Converts a value of a row event, which lacks its trailing zero bytes, to the text that MariaDB shows. Returns
-    /// `None` if it is too long for the type.
+    /// Converts a value of a row event, which lacks its trailing zero bytes, to the text that MariaDB shows.
+    /// Returns `None` if it is too long for the type.
     pub fn text(self, logged: &[u8]) -> Option<String> {
         let mut bytes = [0_u8; 16];
         bytes[..self.size_bytes()].get_mut(..logged.len())?.copy_from_slice(logged);

@@ -72,7 +72,8 @@ impl Account {
     }
 
     /// Returns whether the account becomes `wanted` by those of its grants that do not [affect partial
-    /// revokes](affects_partial_revokes), or by all if it has none. A difference in spelling makes the answer `false`.
+    /// revokes](affects_partial_revokes), or by all if it has none. A difference in spelling makes the answer
+    /// `false`.
     pub fn can_become(&self, wanted: &Account) -> bool {
         let has = self.privileges();
         let needs = wanted.privileges();
@@ -170,8 +171,8 @@ pub fn affects_partial_revokes(grant: &[u8]) -> bool {
     Privilege::list(grant).iter().any(Privilege::affects_partial_revokes)
 }
 
-/// Returns the tokens of a statement in one spelling for all servers. Words are in upper case, anything quoted has just
-/// one leading backtick, and the host `%` is left out.
+/// Returns the tokens of a statement in one spelling for all servers. Words are in upper case, anything
+/// quoted has just one leading backtick, and the host `%` is left out.
 fn words(statement: &[u8]) -> Vec<String> {
     let mut words = Vec::new();
     let mut is_host = false;

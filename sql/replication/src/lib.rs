@@ -5,8 +5,8 @@
 //! both sides. The other public modules read a source, and also serve the commands of `rutile migrate`. See
 //! `docs/architecture/migration.md`.
 //!
-//! Every function fails with [`Error::Connection`](rutile_transfer::error::Error::Connection) if trying again may help,
-//! and with another variant if not.
+//! Every function fails with [`Error::Connection`](rutile_transfer::error::Error::Connection) if trying again
+//! may help, and with another variant if not.
 
 #![allow(clippy::missing_errors_doc)]
 

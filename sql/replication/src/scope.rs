@@ -76,7 +76,8 @@ impl Scope {
         TableName { database: self.fold(&name.database), table: self.fold(&name.table) }
     }
 
-    /// Lists the followed databases of the source. Fails if all are followed, and one would be taken for a system database.
+    /// Lists the followed databases of the source. Fails if all are followed, and one would be taken for a
+    /// system database.
     pub async fn source_databases(&self, source: &mut Conn) -> Result<Vec<String>> {
         self.followed(source.query("SHOW DATABASES").await?)
     }

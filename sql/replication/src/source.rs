@@ -290,7 +290,8 @@ impl Source {
         Ok(conn)
     }
 
-    /// Returns the version with which the source's text is parsed; see [`rutile_parser::ParseOptions::source_version`].
+    /// Returns the version with which the source's text is parsed; see
+    /// [`rutile_parser::ParseOptions::source_version`].
     pub fn parser_version(&self) -> u32 {
         let (major, minor, patch) = self.version;
         match self.flavor {

@@ -1,5 +1,5 @@
-//! Refuses sources with two names that differ only in letter case, unless the server tells them apart. The second would
-//! replace the first, or add its rows to it.
+//! Refuses sources with two names that differ only in letter case, unless the server tells them apart. The
+//! second would replace the first, or add its rows to it.
 
 use std::collections::{HashMap, HashSet};
 
@@ -25,7 +25,8 @@ impl SourceNames {
         SourceNames { case, by_key: Mutex::default(), lowered: HashSet::new() }
     }
 
-    /// Creates a set for this target. If it ignores letter case but keeps it, the set starts with its databases and tables.
+    /// Creates a set for this target. If it ignores letter case but keeps it, the set starts with its
+    /// databases and tables.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! Import checkpoint: records the completed tables, so that an interrupted import resumes with the rest.
 //!
-//! The file has one line per table. Each table is imported atomically. A line that begins with a tab is a name that the
-//! import has claimed instead.
+//! The file has one line per table. Each table is imported atomically. A line that begins with a tab is a
+//! name that the import has claimed instead.
 
 use std::collections::HashSet;
 use std::io::Write;

@@ -1,9 +1,9 @@
 //! `rutile import`: loads dumps and data files into a server over the MySQL protocol.
 //!
-//! MySQL's DDL statements run unchanged, and [MariaDB's](rutile_mariadb) are translated. Rows, whether from INSERT
-//! statements or from data files, become one LOAD DATA LOCAL statement per table, which the server runs as a bulk
-//! load if the table is empty. Several tables are imported concurrently. Each is imported atomically and then
-//! recorded in the checkpoint.
+//! MySQL's DDL statements run unchanged, and [MariaDB's](rutile_mariadb) are translated. Rows, whether from
+//! INSERT statements or from data files, become one LOAD DATA LOCAL statement per table, which the server
+//! runs as a bulk load if the table is empty. Several tables are imported concurrently. Each is imported
+//! atomically and then recorded in the checkpoint.
 
 pub mod args;
 mod checkpoint;

@@ -102,7 +102,8 @@ fn not_a_file(path: &Path) -> Error {
     ))
 }
 
-/// Returns whether the comments at the start of a file name a MariaDB server, or `None` if they name no server.
+/// Returns whether the comments at the start of a file name a MariaDB server, or `None` if they name no
+/// server.
 fn header_says_mariadb(text: &mut SqlReader) -> Result<Option<bool>> {
     Ok(text.server_version()?.map(|line| line.contains("MariaDB")))
 }

@@ -131,8 +131,9 @@ impl DumpRunner {
         Ok(())
     }
 
-    /// Lets `text` split the next statements as the server will parse them, if `statement` may have changed `sql_mode` or the
-    /// character set. A statement could otherwise seem to end within a string or comment, whose rest would run as statements.
+    /// Lets `text` split the next statements as the server will parse them, if `statement` may have changed
+    /// `sql_mode` or the character set. A statement could otherwise seem to end within a string or comment,
+    /// whose rest would run as statements.
     async fn follow_settings(&mut self, statement: &[u8], text: &mut SqlReader) -> Result<()> {
         let first = Lexer::new(statement, text.options).next_token();
         let verb = &statement[first.start..first.end];
@@ -237,7 +238,8 @@ impl DumpRunner {
         if self.import.checkpoint.contains(&name.to_string()) {
             return text.take_statement().map(drop);
         }
-        // Only the session that has defined the grant tables sees them, and its FLUSH PRIVILEGES makes the accounts.
+        // Only the session that has defined the grant tables sees them, and its FLUSH PRIVILEGES makes the
+        // accounts.
         if self.import.names.case.same_database(&name.database, "mysql") {
             let verb = if replaces { "REPLACE" } else { "INSERT" };
             let list: Vec<_> = columns.iter().map(|name| rutile_parser::ast::quote_name(name)).collect();

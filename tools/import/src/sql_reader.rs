@@ -29,8 +29,8 @@ pub struct SqlReader {
     eof: bool,
     /// Statement delimiter, which the client command DELIMITER changes.
     delimiter: Vec<u8>,
-    /// The options with which the next statements are split, which depend on the settings that the dump has made. As in the
-    /// `mysql` client, no statement begins or ends within an extension comment.
+    /// The options with which the next statements are split, which depend on the settings that the dump has
+    /// made. As in the `mysql` client, no statement begins or ends within an extension comment.
     pub options: ParseOptions,
 }
 
@@ -74,8 +74,8 @@ impl SqlReader {
         })
     }
 
-    /// Returns the line of the comments at the start of the file that names the dumped server. The version of the program
-    /// that wrote the dump says nothing: `mariadb-dump` also dumps MySQL.
+    /// Returns the line of the comments at the start of the file that names the dumped server. The version of
+    /// the program that wrote the dump says nothing: `mariadb-dump` also dumps MySQL.
     ///
     /// # Errors
     ///
@@ -173,7 +173,8 @@ impl SqlReader {
                 self.change_delimiter()?;
                 continue;
             }
-            // The reader of rows takes every backslash for an escape. Where that is wrong, the server parses them.
+            // The reader of rows takes every backslash for an escape. Where that is wrong, the server parses
+            // them.
             let has_plain_escapes =
                 !self.options.no_backslash_escapes && !self.options.charset.is_some_and(has_ambiguous_bytes);
             if self.delimiter == b";"

@@ -193,8 +193,9 @@ impl Counter {
         Ok(counters)
     }
 
-    /// Tries to raise the counter of a Rutile cluster with an insert that is rolled back. Unlike ALTER TABLE, that does
-    /// not wait for readers. The table may reject the row, and the counter is then possibly unchanged.
+    /// Tries to raise the counter of a Rutile cluster with an insert that is rolled back. Unlike ALTER TABLE,
+    /// that does not wait for readers. The table may reject the row, and the counter is then possibly
+    /// unchanged.
     pub async fn try_raise(&self, conn: &mut Conn) -> Result<()> {
         let table = self.table.quoted();
         let column = quoted(&self.column);

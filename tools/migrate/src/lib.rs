@@ -4,8 +4,8 @@
 //! The [replication job](rutile_replication) runs inside a SQL server. The commands are its clients, and
 //! control it with SQL statements. See `docs/architecture/migration-commands.md`.
 //!
-//! Every function fails with [`Error::Connection`](rutile_transfer::error::Error::Connection) if trying again may help,
-//! and with another variant if not.
+//! Every function fails with [`Error::Connection`](rutile_transfer::error::Error::Connection) if trying again
+//! may help, and with another variant if not.
 
 #![allow(clippy::missing_errors_doc)]
 

@@ -1,6 +1,7 @@
 //! Reads the statements of a slow or general query log of MySQL, MariaDB or Rutile.
 //!
-//! Neither format escapes statements, so a literal can imitate an entry. Callers must not trust what they get.
+//! Neither format escapes statements, so a literal can imitate an entry. Callers must not trust what they
+//! get.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read};
@@ -54,7 +55,8 @@ struct LogReader<R> {
     has_other_text: bool,
     /// The statement whose lines are being read.
     open: Option<LoggedStatement>,
-    /// The header values read so far. A slow log names the database only when it differs from the previous entry's.
+    /// The header values read so far. A slow log names the database only when it differs from the previous
+    /// entry's.
     header: LoggedStatement,
     /// The database of each connection of a general log.
     databases: BTreeMap<u64, String>,

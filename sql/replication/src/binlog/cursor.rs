@@ -1,5 +1,5 @@
-//! A cursor over a source's binary log. It follows the log from file to file, knows where each event ends, and
-//! notices when the source falls silent.
+//! A cursor over a source's binary log. It follows the log from file to file, knows where each event ends,
+//! and notices when the source falls silent.
 
 use std::io;
 use std::time::Duration;
@@ -79,8 +79,8 @@ impl Cursor {
         Ok(None)
     }
 
-    /// Returns the file position at which the last event ends. The offset is 0 for an event that the source has
-    /// made up for this stream, and for an event within a compressed transaction.
+    /// Returns the file position at which the last event ends. The offset is 0 for an event that the source
+    /// has made up for this stream, and for an event within a compressed transaction.
     pub fn event_end(&self) -> BinlogPosition {
         BinlogPosition::File(self.tracker.file.clone(), self.tracker.offset)
     }

@@ -265,7 +265,8 @@ impl LoggedStatement {
     }
 
     /// Returns whether the statement counts as a write to the databases of `scope`. Unlike
-    /// [`LoggedStatement::effect`], this errs on the side of a write: a statement that is not understood counts.
+    /// [`LoggedStatement::effect`], this errs on the side of a write: a statement that is not understood
+    /// counts.
     pub fn may_write(&self, scope: &Scope) -> bool {
         let Some(words) = self.all_words() else { return true };
         if self.is_housekeeping(&words) {

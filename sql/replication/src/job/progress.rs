@@ -1,5 +1,5 @@
-//! State that the job stores besides its position: the copy progress of each table, and the accounts that it has
-//! created.
+//! State that the job stores besides its position: the copy progress of each table, and the accounts that it
+//! has created.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,5 @@
-//! Creates the source's definitions and accounts on the temporary server as the job would, but goes on after a failure.
+//! Creates the source's definitions and accounts on the temporary server as the job would, but goes on after
+//! a failure.
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;

@@ -19,7 +19,8 @@ use crate::log;
 const CUT_LENGTHS: RangeInclusive<usize> = 1021..=1024;
 const SAMPLES_MAX: usize = 50_000;
 const SAMPLE_BYTES_MAX: usize = 256 << 20;
-/// The starts of the digests of account and replication statements. Servers record these with their secrets cut out.
+/// The starts of the digests of account and replication statements. Servers record these with their secrets
+/// cut out.
 const IGNORED: [&str; 6] =
     ["GRANT ", "CREATE SYSTEM_USER ", "ALTER SYSTEM_USER ", "SET PASSWORD ", "CHANGE ", "BINLOG "];
 

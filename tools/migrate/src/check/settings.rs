@@ -54,7 +54,8 @@ fn wanted_value(source: &Source, name: &str) -> Option<String> {
     })
 }
 
-/// Reports the differences from the cluster, or from a new one, and gives the temporary server the source's values.
+/// Reports the differences from the cluster, or from a new one, and gives the temporary server the source's
+/// values.
 pub async fn compare(
     source: &Source,
     temporary: &RemoteServer,

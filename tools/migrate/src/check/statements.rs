@@ -264,7 +264,8 @@ fn describe(error: &Error, code: u16) -> String {
     }
 }
 
-/// Returns whether a statement only sets variables of its session, without a subquery or a function that could do harm.
+/// Returns whether a statement only sets variables of its session, without a subquery or a function that
+/// could do harm.
 fn is_plain_assignment(sql: &str, options: ParseOptions) -> bool {
     let Ok(parsed) = parse_one(sql.as_bytes(), options) else { return false };
     let Statement::Set(items) = &parsed.statement else { return false };

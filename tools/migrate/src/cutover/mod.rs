@@ -1,4 +1,5 @@
-//! `rutile migrate cutover`: moves the writes from the *old* side to the *new* one, and turns replication around.
+//! `rutile migrate cutover`: moves the writes from the *old* side to the *new* one, and turns replication
+//! around.
 //!
 //! Invariants:
 //!
@@ -14,8 +15,8 @@
 //! | `Drained` | Goes on if the fence has held, and otherwise returns to `Begun` | Returns to `Begun` first |
 //! | `Opening` | Opens the new side. While that is certainly closed, it acts as in `Drained` | Refused |
 //!
-//! A named lock admits one command. The record is written on that connection, and a command that loses it restarts,
-//! as it does after any lost connection.
+//! A named lock admits one command. The record is written on that connection, and a command that loses it
+//! restarts, as it does after any lost connection.
 
 mod native;
 mod plan;
@@ -48,7 +49,8 @@ const TAKE_LOCK: &str = "SELECT GET_LOCK('rutile_cutover', 30)";
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 const ATTEMPTS_MAX: usize = 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The changed rows are compared before the pause until that takes less than this, or has been done often enough.
+/// The changed rows are compared before the pause until that takes less than this, or has been done often
+/// enough.
 const ROUND_TIME: Duration = Duration::from_millis(700);
 const ROUNDS_MAX: usize = 5;
 
@@ -207,7 +209,8 @@ async fn decide(args: &CutoverArgs, lock: &Mutex<Conn>, is_confirmed: &mut bool)
     Cutover { args, lock, record, sides, password }.run().await
 }
 
-/// Returns the record of a cutover to the cluster. It keeps what an `earlier` try knew of the source before its fence.
+/// Returns the record of a cutover to the cluster. It keeps what an `earlier` try knew of the source before
+/// its fence.
 async fn begin(args: &CutoverArgs, earlier: &Record) -> Result<Record> {
     let Migration { control, source, .. } = Migration::open(&args.to, &args.from).await?;
     let job = control.job().await?;
@@ -349,7 +352,8 @@ impl Cutover<'_> {
 
     async fn run(mut self) -> Result<()> {
         if self.record.phase == Phase::Drained && !self.sides.new.is_rutile() {
-            // A restart may have lifted its fence. What it has taken since then follows `start` in its binary log.
+            // A restart may have lifted its fence. What it has taken since then follows `start` in its binary
+            // log.
             self.sides.new.fence().await?;
         }
         if self.record.phase != Phase::Begun {
@@ -402,8 +406,8 @@ impl Cutover<'_> {
         Err(Error::Import(format!("{breach}. Nothing is lost, but stop that client ({bypass})")))
     }
 
-    /// Does all that is slow, and then fences the old side and makes the new one equal to it. Returns `false` if a
-    /// transaction on the new side is in the way.
+    /// Does all that is slow, and then fences the old side and makes the new one equal to it. Returns `false`
+    /// if a transaction on the new side is in the way.
     async fn drain(&mut self) -> Result<bool> {
         self.save(Phase::Begun).await?;
         self.sides.old.check_no_xa().await?;

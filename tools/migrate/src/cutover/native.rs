@@ -1,6 +1,7 @@
 //! MySQL's and MariaDB's own replication, with which the former source follows the cluster after a cutover.
 //!
-//! It always follows by file and offset, which every version accepts, and which mean the same on all SQL servers.
+//! It always follows by file and offset, which every version accepts, and which mean the same on all SQL
+//! servers.
 
 use std::collections::HashMap;
 
@@ -32,7 +33,8 @@ impl Channel {
         [self.get("Last_SQL_Error"), self.get("Last_IO_Error")].into_iter().find(|error| !error.is_empty())
     }
 
-    /// Returns whether the leader has refused to send the log, with error 1236. MySQL 8 wraps that in error 13114.
+    /// Returns whether the leader has refused to send the log, with error 1236. MySQL 8 wraps that in error
+    /// 13114.
     pub fn lacks_log(&self) -> bool {
         self.get("Last_IO_Errno") == "1236" || self.get("Last_IO_Error").contains("error 1236")
     }

@@ -1,5 +1,6 @@
-//! The durable record of a cutover. It is a global variable of the cluster, so it can be written while the databases
-//! are read-only, and is neither replicated nor backed up. Every account can read it, so it holds no secret.
+//! The durable record of a cutover. It is a global variable of the cluster, so it can be written while the
+//! databases are read-only, and is neither replicated nor backed up. Every account can read it, so it holds
+//! no secret.
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
@@ -51,8 +52,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Reads the record. That of a cutover to the cluster is void if it is done but the cluster `is_following`
-    /// again, or if it has only begun but the job has been deleted.
+    /// Reads the record. That of a cutover to the cluster is void if it is done but the cluster
+    /// `is_following` again, or if it has only begun but the job has been deleted.
     pub async fn read(cluster: &mut Conn, is_following: bool) -> Result<Option<Record>> {
         let json: Option<String> = cluster.query_first("SELECT @@global.rutile_cutover").await?;
         let Some(json) = json.filter(|json| !json.is_empty()) else { return Ok(None) };
@@ -68,7 +69,8 @@ impl Record {
         Ok(cluster.query_drop(format!("SET GLOBAL rutile_cutover = {}", literal(&json))).await?)
     }
 
-    /// Takes the source's address and account from the arguments, if they are given, and returns the password.
+    /// Takes the source's address and account from the arguments, if they are given, and returns the
+    /// password.
     pub fn apply(&mut self, from: &SourceArgs) -> Result<Option<String>> {
         let mut given = self.settings.clone();
         let password = from.apply(&mut given)?;

@@ -103,7 +103,8 @@ impl Side {
         Source { uses_gtids, ..self.server.clone() }.position(&mut conn).await
     }
 
-    /// Returns the job of a Rutile cluster, if it has been started and therefore keeps its databases read-only.
+    /// Returns the job of a Rutile cluster, if it has been started and therefore keeps its databases
+    /// read-only.
     pub async fn job(&self) -> Result<Option<ReplicaStatus>> {
         if !self.is_rutile() {
             return Ok(None);
@@ -275,7 +276,8 @@ impl Side {
         self.run(&statements, None, Goal::Fenced).await
     }
 
-    /// Fails if an XA transaction is prepared, because MySQL and MariaDB would commit it in spite of the fence.
+    /// Fails if an XA transaction is prepared, because MySQL and MariaDB would commit it in spite of the
+    /// fence.
     pub async fn check_no_xa(&self) -> Result<()> {
         let mut conn = self.server.connect().await?;
         match conn.query::<Row, _>("XA RECOVER").await {
@@ -292,8 +294,8 @@ impl Side {
         }
     }
 
-    /// Tells the server how to reach `leader`, without applying anything. MySQL and MariaDB ask it for a file that it
-    /// does not have. Its refusal proves the route, the login, the privilege and the GTID mode.
+    /// Tells the server how to reach `leader`, without applying anything. MySQL and MariaDB ask it for a file
+    /// that it does not have. Its refusal proves the route, the login, the privilege and the GTID mode.
     pub async fn prepare(&self, leader: &ReplicaSettings, password: &str) -> Result<()> {
         if self.is_rutile() {
             let statements = configuration(leader, Some(password), None);
@@ -331,7 +333,8 @@ impl Side {
         self.run(&statements, Some(password), Goal::Prepared(leader)).await
     }
 
-    /// Returns the statement that limits MySQL's or MariaDB's replication to `databases`, if only some are migrated.
+    /// Returns the statement that limits MySQL's or MariaDB's replication to `databases`, if only some are
+    /// migrated.
     fn filter(&self, databases: &[String]) -> Option<String> {
         let pattern = |name: &String| format!("{}.%", name.replace('_', "\\_").replace('%', "\\%"));
         let patterns: Vec<String> = databases.iter().map(pattern).collect();
@@ -397,8 +400,8 @@ impl Side {
         Ok(())
     }
 
-    /// Raises the counters of a closed server, which stays closed. The job of a Rutile cluster must be stopped. Returns
-    /// `false` if an open transaction prevents it.
+    /// Raises the counters of a closed server, which stays closed. The job of a Rutile cluster must be
+    /// stopped. Returns `false` if an open transaction prevents it.
     pub async fn raise_counters(&self, wanted: &[Counter]) -> Result<bool> {
         let low = self.low_counters(wanted).await?;
         if low.is_empty() {
@@ -436,13 +439,14 @@ impl Side {
         }
     }
 
-    /// Ends replication, and allows writes and events. MySQL and MariaDB first run `events`, which their fence would
-    /// have prevented, and get the `counters` that a restart has lowered.
+    /// Ends replication, and allows writes and events. MySQL and MariaDB first run `events`, which their
+    /// fence would have prevented, and get the `counters` that a restart has lowered.
     pub async fn open(&self, counters: &[Counter], events: &[String], has_scheduler: bool) -> Result<()> {
         let mut statements = self.removal().await?;
         let has_scheduler =
             has_scheduler && !self.is_rutile() && self.server.variable("event_scheduler") != "DISABLED";
-        // A server that still has its replication has not been opened, even if a restart has lifted its fence.
+        // A server that still has its replication has not been opened, even if a restart has lifted its
+        // fence.
         if !self.is_rutile() && (!statements.is_empty() || self.is_closed().await?) {
             if self.server.flavor == Flavor::Mysql {
                 statements.push(self.set("super_read_only = OFF"));

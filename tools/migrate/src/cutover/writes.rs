@@ -14,8 +14,8 @@ use rutile_transfer::error::{Error, Result};
 
 const NAMES_MAX: usize = 20;
 
-/// Describes the changes to the databases of `scope` after the file position `since`, except for those that were
-/// replicated from the server id `leader`. The positions of `server` must be file positions.
+/// Describes the changes to the databases of `scope` after the file position `since`, except for those that
+/// were replicated from the server id `leader`. The positions of `server` must be file positions.
 pub async fn find(
     server: &Source,
     scope: &Scope,

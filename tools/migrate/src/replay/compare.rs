@@ -12,8 +12,8 @@ use super::statement::{Clauses, Lexed};
 const TIES_MAX: usize = 10_000;
 const TIES: &str = "have a LIMIT among ties";
 const UNKNOWN_TIES: &str = "differ, but have too many rows or ties to tell whether they may";
-/// Errors of the source that do not show what it would answer the application: privileges, syntax, missing objects, and
-/// the READ ONLY transaction.
+/// Errors of the source that do not show what it would answer the application: privileges, syntax, missing
+/// objects, and the READ ONLY transaction.
 const REFUSALS: [u16; 12] = [1044, 1045, 1046, 1049, 1064, 1142, 1143, 1146, 1227, 1356, 1370, 1792];
 
 /// Returns the verdict for a query that has failed on the source.

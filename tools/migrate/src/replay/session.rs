@@ -31,7 +31,8 @@ pub const SETTINGS: [&str; 9] = [
 ];
 /// The errors of MySQL and MariaDB for the time limit.
 pub const TIMEOUT_ERRORS: [u16; 2] = [3024, 1969];
-/// Time after the limit at which a statement's connection is killed. Servers do not apply the limit to all statements.
+/// Time after the limit at which a statement's connection is killed. Servers do not apply the limit to all
+/// statements.
 const KILL_DELAY: Duration = Duration::from_secs(1);
 /// An old snapshot keeps both sides from removing old versions of rows.
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(30);

@@ -1,7 +1,8 @@
 //! Decides whether a logged statement may be sent to the source.
 //!
-//! Servers disagree about which comments they execute. A statement is therefore rebuilt from its tokens, and that text is
-//! both checked and sent. The checks look at tokens, so they also hold for syntax that the parser does not know.
+//! Servers disagree about which comments they execute. A statement is therefore rebuilt from its tokens, and
+//! that text is both checked and sent. The checks look at tokens, so they also hold for syntax that the
+//! parser does not know.
 
 use std::collections::HashSet;
 
@@ -56,7 +57,8 @@ pub fn first_word(sql: &[u8], options: ParseOptions) -> Vec<u8> {
 }
 
 impl Lexed {
-    /// Fails unless every server splits the text into the same tokens of one statement. `charset` is the client's.
+    /// Fails unless every server splits the text into the same tokens of one statement. `charset` is the
+    /// client's.
     pub fn new(
         logged: &[u8],
         options: ParseOptions,
@@ -357,7 +359,8 @@ impl Objects {
     }
 }
 
-/// Returns whether the name before a parenthesis is a built-in function, or a table with a list of its columns.
+/// Returns whether the name before a parenthesis is a built-in function, or a table with a list of its
+/// columns.
 fn is_built_in(lexed: &Lexed, at: usize) -> bool {
     const SYNTAX: &str = "cast curdate curtime date_add date_sub extract group_concat json_table json_value mid now \
                           position substr substring sysdate trim";

@@ -26,7 +26,8 @@ const KEYS_MAX: usize = 1_000_000;
 const LIST_KEYS_MAX: usize = 1000;
 const COMPOSITE_KEYS_MAX: usize = 100;
 
-/// Columns by which rows of `table` are looked up, with values from rows of `origin`. Tables are named by their ids.
+/// Columns by which rows of `table` are looked up, with values from rows of `origin`. Tables are named by
+/// their ids.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Lookup {
     pub table: TableName,
@@ -67,8 +68,8 @@ impl Changes {
         }
     }
 
-    /// Adds the tables in which no log and no lookup shows the effects of foreign key actions: the children of tables
-    /// that are compared entirely, and the children of children.
+    /// Adds the tables in which no log and no lookup shows the effects of foreign key actions: the children
+    /// of tables that are compared entirely, and the children of children.
     pub fn add_unlogged_cascades(&mut self, schema: &Schema) {
         let children = children(schema);
         let looked_up = self.keys.keys().filter(|lookup| {
@@ -128,7 +129,8 @@ fn children(schema: &Schema) -> HashMap<TableName, Vec<(TableName, ForeignKey)>>
     children
 }
 
-/// Adds what a server has logged between two file positions. Fails if that does not say which tables have changed.
+/// Adds what a server has logged between two file positions. Fails if that does not say which tables have
+/// changed.
 pub async fn read_log(
     server: &Source,
     from: &BinlogPosition,

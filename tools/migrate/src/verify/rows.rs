@@ -1,7 +1,7 @@
 //! Compares the rows that meet a condition, as multisets, so the two sides may order them differently.
 //!
-//! The first pass adds up the rows' hashes, in buckets that are chosen by key. Further passes keep the rows of the buckets
-//! that differ, as many buckets at a time as fit in memory.
+//! The first pass adds up the rows' hashes, in buckets that are chosen by key. Further passes keep the rows
+//! of the buckets that differ, as many buckets at a time as fit in memory.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -110,7 +110,8 @@ fn bucket_of(pair: &Pair, row: &Values) -> usize {
     hash as usize % BUCKETS
 }
 
-/// Returns what two versions of a row have in common: the key, or else all values, with JSON's fractions rounded.
+/// Returns what two versions of a row have in common: the key, or else all values, with JSON's fractions
+/// rounded.
 fn identity(pair: &Pair, row: &Values) -> Values {
     if !pair.key.is_empty() {
         return pair.key.iter().map(|index| row[*index].clone()).collect();
