@@ -609,11 +609,8 @@ mod tests {
                 ..Default::default()
             };
             let leader = peer_on(if self.lookups.fetch_add(1, Ordering::SeqCst) < 2 { 1 } else { 3 });
-            let report = pdpb::GetRegionResponse {
-                region: Some(region.get()),
-                leader: Some(leader),
-                ..Default::default()
-            };
+            let report =
+                pdpb::GetRegionResponse { region: Some(region), leader: Some(leader), ..Default::default() };
             Ok(PdResponse::GetRegion(report))
         }
 
