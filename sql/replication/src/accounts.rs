@@ -9,18 +9,15 @@ use mysql_async::{Conn, Row};
 use rutile_mariadb::{Context, Report};
 use rutile_parser::ParseOptions;
 use rutile_parser::lexer::{Tok, tokenize};
-use rutile_parser::text::editor::TokenEditor;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::remote::{client_error, error_code, literal};
 
+use super::grants::{GRANT_OPTION, Privilege, is_partial_revoke, words};
 use super::source::{Flavor, Source, text};
 
 /// The users that belong to a server or its provider, besides those whose names begin with `mysql.`.
 const SYSTEM_USERS: [&str; 6] = ["", "mariadb.sys", "PUBLIC", "debian-sys-maint", "rdsadmin", "rdsrepladmin"];
 const SYNTAX_ERROR: u16 = 1064;
-/// The level of global privileges, as [`words`] spells it.
-const GLOBAL_LEVEL: &str = "ON * . *";
-const GRANT_OPTION: &str = "GRANT OPTION";
 /// The clauses of CREATE USER that one server shows and another implies, as [`words`] spells them.
 const DEFAULT_CLAUSES: [&str; 7] = [
     " IDENTIFIED WITH `caching_sha2_password",
@@ -44,15 +41,6 @@ pub struct Account {
     pub grants: Vec<Vec<u8>>,
 }
 
-/// One privilege or role that a statement grants or revokes.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Privilege {
-    is_revoked: bool,
-    name: String,
-    /// Empty for a role.
-    object: String,
-}
-
 impl Account {
     /// Reads an account of the copy, by its quoted name.
     pub async fn of_copy(copy: &mut Conn, name: &str) -> Result<Account> {
@@ -72,7 +60,7 @@ impl Account {
     }
 
     /// Returns whether the account becomes `wanted` by those of its grants that do not [affect partial
-    /// revokes](affects_partial_revokes), or by all if it has none. A difference in spelling makes the answer
+    /// revokes](crate::grants::affects_partial_revokes), or by all if it has none. A difference in spelling makes the answer
     /// `false`.
     pub fn can_become(&self, wanted: &Account) -> bool {
         let has = self.privileges();
@@ -106,90 +94,6 @@ impl Account {
     fn privileges(&self) -> BTreeSet<Privilege> {
         self.grants.iter().flat_map(|grant| Privilege::list(grant)).collect()
     }
-}
-
-impl Privilege {
-    /// Takes apart a GRANT, a REVOKE or a SET DEFAULT ROLE.
-    fn list(statement: &[u8]) -> Vec<Privilege> {
-        let words = words(statement);
-        let end = words.iter().position(|word| word == "TO" || word == "FROM").unwrap_or(words.len());
-        let on = words[..end].iter().position(|word| word == "ON").unwrap_or(end);
-        let mut names = Vec::new();
-        let mut is_in_columns = false;
-        for item in words.get(1..on).unwrap_or_default().split(|word| {
-            is_in_columns = word == "(" || (is_in_columns && word != ")");
-            word == "," && !is_in_columns
-        }) {
-            let name = item.join(" ");
-            if words[end..].iter().any(|word| word == "ADMIN") {
-                names.push(format!("{name} WITH ADMIN OPTION"));
-            }
-            if words[end..].iter().any(|word| word == "GRANT") {
-                names.push(GRANT_OPTION.to_owned());
-            }
-            names.push(name);
-        }
-        names.retain(|name| name != "USAGE");
-        let is_revoked = is_partial_revoke(statement);
-        let object = words[on..end].join(" ");
-        names.into_iter().map(|name| Privilege { is_revoked, name, object: object.clone() }).collect()
-    }
-
-    fn affects_partial_revokes(&self) -> bool {
-        self.is_revoked || self.object == GLOBAL_LEVEL
-    }
-}
-
-pub fn is_partial_revoke(grant: &[u8]) -> bool {
-    words(grant).first().is_some_and(|verb| verb == "REVOKE")
-}
-
-/// Returns whether the lines of SHOW GRANTS give one of `privileges`, on all databases if `is_global`.
-pub fn has_any(grants: &[String], privileges: &[&str], is_global: bool) -> bool {
-    grants.iter().flat_map(|grant| Privilege::list(grant.as_bytes())).any(|privilege| {
-        !privilege.is_revoked
-            && (!is_global || privilege.object == GLOBAL_LEVEL)
-            && (privilege.name == "ALL PRIVILEGES" || privileges.contains(&privilege.name.as_str()))
-    })
-}
-
-/// Returns a GRANT up to its accounts, which a password hash may follow.
-pub fn without_grantees(grant: &[u8]) -> String {
-    let sql = TokenEditor::new(grant, ParseOptions::default());
-    sql.text(0..sql.find(0..sql.end(), &["TO"]).unwrap_or(sql.end()))
-}
-
-/// Returns whether a statement grants global privileges, and SELECT is not among them.
-pub fn is_administrative(grant: &[u8]) -> bool {
-    let privileges = Privilege::list(grant);
-    privileges.iter().all(|privilege| privilege.object == GLOBAL_LEVEL && privilege.name != "SELECT")
-}
-
-/// Returns whether a statement is a partial revoke, or a global grant, which lifts the partial revokes of its
-/// privileges.
-pub fn affects_partial_revokes(grant: &[u8]) -> bool {
-    Privilege::list(grant).iter().any(Privilege::affects_partial_revokes)
-}
-
-/// Returns the tokens of a statement in one spelling for all servers. Words are in upper case, anything
-/// quoted has just one leading backtick, and the host `%` is left out.
-fn words(statement: &[u8]) -> Vec<String> {
-    let mut words = Vec::new();
-    let mut is_host = false;
-    for token in tokenize(statement, ParseOptions::default()) {
-        let text = &statement[token.start..token.end];
-        let name = text.strip_prefix(b"@").unwrap_or(text);
-        is_host |= token.kind == Tok::UserVar;
-        match (token.kind, name) {
-            (Tok::Error, _) => break,
-            (_, []) => continue,
-            (_, b"`%`" | b"'%'") if is_host => {}
-            (_, [b'`' | b'\'', inner @ .., _]) => words.push(format!("`{}", inner.escape_ascii())),
-            _ => words.push(name.escape_ascii().to_string().to_ascii_uppercase()),
-        }
-        is_host = false;
-    }
-    words
 }
 
 /// Makes a CREATE USER create a locked account.
@@ -322,6 +226,7 @@ pub async fn try_statement(copy: &mut Conn, statement: &[u8]) -> Result<Option<(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::grants::{affects_partial_revokes, has_any};
 
     #[test]
     fn certificate_requirements_are_recognized() {

@@ -13,6 +13,7 @@
 pub mod accounts;
 pub mod binlog;
 pub mod definitions;
+pub mod grants;
 pub mod host;
 mod job;
 pub mod schema;

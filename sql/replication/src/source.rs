@@ -11,7 +11,7 @@ use rutile_schema::model::replica::{BinlogPosition, ReplicaSettings, is_system_d
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::remote::{RemoteServer, client_error, error_code};
 
-use super::accounts::has_any;
+use super::grants::has_any;
 
 /// Session settings for all connections. They make values mean the same on both sides, and let the copy store
 /// anything that the source holds.

@@ -11,9 +11,8 @@ use mysql_async::prelude::Queryable;
 use rutile_transfer::error::{Error, Result};
 
 use super::context::Job;
-use crate::accounts::{
-    Account, account_name, affects_partial_revokes, export, is_partial_revoke, locked, try_statement,
-};
+use crate::accounts::{Account, account_name, export, locked, try_statement};
+use crate::grants::{affects_partial_revokes, is_partial_revoke};
 
 /// The errors for a grant on a table, column or routine that the copy does not have, or not yet.
 const MISSING_OBJECT_ERRORS: [u16; 3] = [1054, 1146, 1305];

@@ -3,8 +3,9 @@
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use rutile_replication::accounts::{export, is_administrative, try_statement, without_grantees};
+use rutile_replication::accounts::{export, try_statement};
 use rutile_replication::definitions::{self, DefinitionReader, Object};
+use rutile_replication::grants::{is_administrative, without_grantees};
 use rutile_replication::schema::Schema;
 use rutile_replication::scope::Scope;
 use rutile_replication::source::{Flavor, SESSION_SETUP, Source};

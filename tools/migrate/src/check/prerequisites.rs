@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use mysql_async::Row;
 use mysql_async::prelude::Queryable;
-use rutile_replication::accounts::has_any;
 use rutile_replication::definitions::{self, Object, ObjectKind};
+use rutile_replication::grants::has_any;
 use rutile_replication::scope::Scope;
 use rutile_replication::source::{Flavor, REQUIRED_VARIABLES, Source, text};
 use rutile_schema::model::replica::ReplicaSettings;

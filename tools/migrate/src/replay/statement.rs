@@ -13,7 +13,7 @@ use rutile_parser::ast::Function;
 use rutile_parser::keywords::keyword;
 use rutile_parser::lexer::{Lexer, MarkupKind, Tok, Token, is_ident_byte, tokenize};
 use rutile_parser::text::charset::has_ambiguous_bytes;
-use rutile_replication::accounts::{has_any, is_partial_revoke};
+use rutile_replication::grants::{has_any, is_partial_revoke};
 use rutile_replication::source::{Source, text};
 use rutile_schema::model::replica::is_system_database;
 use rutile_transfer::error::Result;
