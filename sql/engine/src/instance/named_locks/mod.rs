@@ -2,7 +2,7 @@
 //!
 //! Each lock is a replicated record: a `queue` of sessions, the first of which is the holder. Queues are changed
 //! by short optimistic transactions, so a lock survives any store failure and no transaction stays open. An
-//! entry is valid as long as its server is [registered](rutile_catalog::service::leased_locks).
+//! entry is valid as long as its server is [registered](rutile_cluster::liveness).
 //!
 //! Removing the first entry hands the lock to the next one. A waiter on the same server is woken; others poll.
 
