@@ -77,7 +77,7 @@ impl BackupScope {
     }
 
     /// Returns key ranges that cover the scope's tables in `schema`, in order.
-    fn table_ranges(&self, schema: &InfoSchema) -> Vec<KeyRange> {
+    pub fn table_ranges(&self, schema: &InfoSchema) -> Vec<KeyRange> {
         if self.is_everything() {
             return vec![KeyRange::prefix(reserved::TABLES)];
         }
