@@ -327,7 +327,7 @@ impl Runner<'_> {
         let feed = if attempts < FEED_ATTEMPTS_MAX { Some(&mut *changes) } else { None };
         match self.write(&task, segment, feed).await {
             Err(error @ Error::LateCommit { commit_ts, .. }) => {
-                return self.stop_at_incident(Timestamp(commit_ts), &error).await.map(|()| false);
+                return self.stop_at_incident(commit_ts, &error).await.map(|()| false);
             }
             written => written?,
         }
