@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::future::{join_all, select_all};
+use rutile_base::signals::StopMode;
 use rutile_base::supervisor;
 use rutile_client::Client;
 use rutile_cluster::peers::Peers;
-use rutile_kv::server::node::{self, Failure, StoreNode};
+use rutile_kv::server::node::{Failure, StoreNode};
 use rutile_server::status::ExtraMetrics;
 use rutile_server::status_port::StatusPort;
 use tokio::net::TcpListener;
@@ -23,7 +24,6 @@ use crate::local_transport::LocalTransport;
 use crate::ports::{self, Port, join_host_port};
 use crate::release;
 use crate::status_port::{self, StatusListeners};
-use rutile_base::signals::StopMode;
 
 /// A running playground.
 pub struct Playground {
@@ -281,9 +281,9 @@ fn local_client(pd: &rutile_pd::Server, stores: &[StoreNode]) -> Result<Client> 
 }
 
 /// Converts a store's startup error to a user-facing error.
-pub fn store_error(error: &node::Error) -> Error {
+pub fn store_error(error: &rutile_kv::server::Error) -> Error {
     match error {
-        node::Error::Engine(rutile_kv::engine::Error::Locked { dir }) => {
+        rutile_kv::server::Error::Engine(rutile_kv::engine::Error::Locked { dir }) => {
             data_dir_error(dir, "another rutile process is using it")
         }
         other => Error::Kv(other.to_string()),

@@ -10,13 +10,16 @@ use rutile_proto::ids::Timestamp;
 use rutile_types::scan::{ScanDecoder, ScanSpec};
 
 use super::column::CachedColumn;
-use super::source::{Error, Range};
+use super::error::Error;
+use super::range::Range;
 use super::spill::SpillFiles;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::pair::PairKey;
 use crate::mvcc::scanner::MvccScanner;
 use crate::raftstore::RegionSnapshot;
 
+/// Maximum number of rows in a batch of a scan, and so in a cached block.
+pub const BATCH_ROWS_MAX: usize = 4096;
 /// Number of rows after a known position that are searched first.
 const NEAR_ROWS: usize = 3;
 

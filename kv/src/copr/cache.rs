@@ -26,9 +26,9 @@ use rutile_proto::codec;
 use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_types::scan::{INDEX_ID_LEN, PREFIX_LEN, ScanSource, ScanSpec};
 
-use super::block::ColumnBlock;
+use super::block::{BATCH_ROWS_MAX, ColumnBlock};
 use super::column::CachedColumn;
-use super::source::{BATCH_ROWS_MAX, Range};
+use super::range::Range;
 use super::spill::SpillFiles;
 use crate::raftstore::{DirtyKeyTracker, RegionChanges, RegionSnapshot};
 

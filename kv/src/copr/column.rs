@@ -10,7 +10,7 @@ use rutile_expr::expr::dictionary;
 use rutile_expr::{Call, EvalContext, EvalValue, Expr, registry};
 use rutile_types::scan::ScanSpec;
 
-use super::source::Error;
+use super::error::Error;
 use super::spill::{SpillFiles, SpillLocation};
 
 /// One column's values for consecutive rows.

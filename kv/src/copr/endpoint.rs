@@ -15,9 +15,11 @@ use rutile_proto::{codec, coprocessor, errorpb, key};
 use tokio::sync::oneshot;
 
 use super::cache::ColumnCache;
+use super::error::Error;
 use super::page::{self, MEMORY_BYTES_MAX, PageTask};
 use super::pool::{Pool, QueueFull};
-use super::source::{Error, Range, ScanInput};
+use super::range::Range;
+use super::source::ScanInput;
 use crate::mvcc::ReadOptions;
 use crate::raftstore::RegionSnapshot;
 use crate::raftstore::region_error::key_not_in_region;

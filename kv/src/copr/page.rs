@@ -19,7 +19,9 @@ use rutile_operators::adapter::task_context;
 use rutile_operators::store_plan::{StorePlan, StoreStep, pipeline, wire};
 use rutile_proto::copr;
 
-use super::source::{BATCH_ROWS_MAX, BatchSource, Error, PageBounds, ScanInput, ScanProgress};
+use super::block::BATCH_ROWS_MAX;
+use super::error::Error;
+use super::source::{BatchSource, PageBounds, ScanInput, ScanProgress};
 
 /// Maximum size of the rows in a page.
 const PAGE_BYTES_MAX: usize = 4 << 20;

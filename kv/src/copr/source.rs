@@ -16,7 +16,7 @@ use rutile_expr::{EvalContext, Expr};
 use rutile_proto::kvrpcpb::IsolationLevel;
 use rutile_types::scan::{PREFIX_LEN, ScanDecoder, ScanSpec};
 
-use super::block::{ColumnBlock, PatchedBlock, RowRange};
+use super::block::{ColumnBlock, PatchedBlock, RowRange, BATCH_ROWS_MAX};
 use super::cache::{CacheReader, ColumnCache, ScanInfo, ScanSegment};
 use super::column::{CachedColumn, ZoneMapFilter};
 use super::split_keys;
@@ -24,12 +24,12 @@ use crate::mvcc::ReadOptions;
 use crate::mvcc::pair::PairKey;
 use crate::mvcc::scanner::MvccScanner;
 use crate::raftstore::RegionSnapshot;
-use crate::txn;
 use crate::txn::read::encoded_bound;
+use super::error::Error;
+use super::range::Range;
 
 /// Number of rows in the first batch. Later batches grow.
 const BATCH_ROWS_MIN: usize = 64;
-pub const BATCH_ROWS_MAX: usize = 4096;
 /// Size at which a batch of long values ends early, to fit in the CPU cache.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -40,13 +40,6 @@ const CACHE_AFTER_BYTES: u64 = 4 << 20;
 const SCANNED_RANGES_MAX: usize = 4;
 /// Number of keys that a page scans before it ends for the sake of other work, so that it is worth its request.
 const CONTENDED_KEYS_MIN: u64 = 1024;
-
-/// A key range `[start, end)`, in request form.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Range {
-    pub start: Bytes,
-    pub end: Bytes,
-}
 
 /// Limits at which a page ends.
 #[derive(Debug, Clone, Copy)]
@@ -104,27 +97,6 @@ pub struct ScanProgress {
     pub stopped_at: Option<Bytes>,
     /// Whether a scanned key had a version newer than the snapshot.
     pub newer_seen: bool,
-}
-
-/// An error that ends a page.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error(transparent)]
-    Txn(#[from] txn::Error),
-    #[error(transparent)]
-    Expr(#[from] rutile_error::Error),
-    /// A spill file of the column cache is unreadable. The rows can still be read from the engine.
-    #[error("column cache: {0}")]
-    Unreadable(std::io::Error),
-    /// The caller has stopped waiting.
-    #[error("cancelled")]
-    Cancelled,
-}
-
-impl From<crate::mvcc::Error> for Error {
-    fn from(error: crate::mvcc::Error) -> Self {
-        Error::Txn(error.into())
-    }
 }
 
 /// Reads a scan batch by batch. Batches may be dictionary-encoded and contain only the projected columns.

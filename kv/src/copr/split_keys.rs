@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rutile_proto::codec;
 
-use super::source::Range;
+use super::range::Range;
 use crate::engine::{Cf, IterOptions};
 use crate::mvcc::Result;
 use crate::mvcc::key::{between, split_ts};

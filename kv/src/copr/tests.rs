@@ -19,7 +19,7 @@ use super::Endpoint;
 use super::cache::ColumnCache;
 use super::spill::SpillFiles;
 use crate::txn::Scheduler;
-use crate::txn::test_kv::{TestKv, test_scheduler};
+use crate::txn::scheduler::test_kv::{TestKv, test_scheduler};
 
 struct Store {
     endpoint: Endpoint,

@@ -16,10 +16,8 @@ use rutile_proto::raft_serverpb::{RaftMessage, RegionLocalState};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::api::{RegionEvent, RegionObserver};
-use super::apply::{ApplyMsg, Backlog};
 use super::clock::MonotonicClock;
 use super::disk_state::DiskState;
-use super::keys;
 use super::lease::StoreLeases;
 use super::messages::{PdEvent, RegionTask, StoreMsg};
 use super::pacer::Pacer;
@@ -27,10 +25,12 @@ use super::registry::Registry;
 use super::repair::RepairState;
 use super::storage::ingest::IngestedFiles;
 use super::storage::snapshot::{self, SnapshotSource};
-use super::threads;
 use super::write_throttle::WriteThrottle;
+use super::{keys, threads};
 use crate::config::RaftConfig;
 use crate::engine::{Cf, Engine, RaftLog, WeakEngine};
+use crate::raftstore::backlog::Backlog;
+use crate::raftstore::messages::ApplyMsg;
 
 /// The longest time for which a follower delays committed entries, unless its ticks are short.
 const APPLY_DELAY_MAX: Duration = Duration::from_millis(25);

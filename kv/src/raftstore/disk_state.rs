@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{self, PeerRole};
 
-use super::registry::FollowerHealth;
+use crate::raftstore::follower_health::FollowerHealth;
 
 /// Bytes of entries per second that a follower accepts if it is fuller than its region.
 const TRICKLE_BYTES_PER_SECOND: f64 = 16384.0;

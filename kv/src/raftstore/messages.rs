@@ -1,17 +1,19 @@
 //! Messages exchanged between the threads of a store.
 
 use std::sync::Arc;
+use std::time::Instant;
 
-use raft::eraftpb::{ConfChangeType, ConfChangeV2, Message};
+use raft::eraftpb::{ConfChangeType, ConfChangeV2, Entry, Message};
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::raft_serverpb::{MergeState, RaftMessage, RaftSnapshotData};
 use rutile_proto::{errorpb, metapb};
 use tokio::sync::oneshot;
 
 use super::api::{FailureFlag, RegionResult, WriteCallback};
-use super::apply::BacklogGuard;
 use super::command::CommitMergeCommand;
+use super::registry::RegionHandle;
 use crate::engine::{EngineSnapshot, GcRule};
+use crate::raftstore::backlog::BacklogGuard;
 
 /// Receives all resulting regions in key order.
 pub(crate) type AdminCallback = Box<dyn FnOnce(RegionResult<Vec<metapb::Region>>) + Send>;
@@ -294,4 +296,39 @@ pub(crate) enum PdEvent {
     Split { regions: Vec<Arc<metapb::Region>> },
     /// A peer has had no leader for a long time; ask PD whether it is still a member.
     ValidatePeer { region_id: RegionId, peer: metapb::Peer },
+}
+
+/// Committed entries of one region, with their callbacks in index order.
+pub(crate) struct ApplyTask {
+    pub(crate) region_id: RegionId,
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) callbacks: Vec<(u64, Callback)>,
+    /// Time at which the entries were queued, for metrics.
+    pub(crate) queued_at: Instant,
+    /// Counts the entries towards the backlog while they are queued.
+    pub(crate) backlog_guard: Option<BacklogGuard>,
+}
+
+/// A message to an apply thread.
+pub(crate) enum ApplyMsg {
+    /// Registers a peer at its current applied index.
+    Register {
+        region: Arc<metapb::Region>,
+        handle: Arc<RegionHandle>,
+        /// The region is waiting to be merged into another.
+        merging: bool,
+        /// The last index in the peer's log. An earlier process may have applied the entries up to it.
+        replay_end: u64,
+    },
+    /// Applies entries of any of the thread's regions, in order.
+    Apply(Vec<ApplyTask>),
+    /// Unregisters the peer and replaces its data with a snapshot.
+    Snapshot(SnapshotTask),
+    /// Unregisters the peer and deletes its data.
+    Clear(ClearTask),
+    /// Resumes a paused region.
+    Resume {
+        region_id: RegionId,
+    },
+    Stop,
 }

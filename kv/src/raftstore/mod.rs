@@ -37,10 +37,12 @@ macro_rules! injected_bug {
 mod admin;
 pub(crate) mod api;
 pub(crate) mod apply;
+pub(crate) mod backlog;
 pub(crate) mod clock;
 pub(crate) mod command;
 pub(crate) mod context;
 mod disk_state;
+mod follower_health;
 pub(crate) mod keys;
 mod lease;
 pub(crate) mod messages;

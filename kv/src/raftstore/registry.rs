@@ -19,6 +19,7 @@ use rutile_proto::{errorpb, key, kvrpcpb, metapb};
 
 use super::api::{AppliedRegions, LockObserver, RecordObserver, RegionResult};
 use super::clock::MonotonicClock;
+use super::follower_health::FollowerHealth;
 use super::lease::LeaderLease;
 use super::region::dirty_keys::RegionChanges;
 use super::region::snapshot::FlowCounter;
@@ -95,15 +96,6 @@ impl RemoteMerge {
     pub(crate) fn version(&self) -> u64 {
         self.target.region_epoch.unwrap_or_default().version
     }
-}
-
-/// Lagging and unresponsive followers, as seen by the leader.
-#[derive(Clone, Default)]
-pub(crate) struct FollowerHealth {
-    /// Peers that are still catching up with the log.
-    pub(crate) pending: Vec<metapb::Peer>,
-    /// Unresponsive peers, with the time at which they were last heard from.
-    pub(crate) down: Vec<(metapb::Peer, Duration)>,
 }
 
 /// Read and write traffic of a peer.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rutile_proto::kvrpcpb::*;
 
 use super::{Error, RawStore};
-use crate::txn::test_kv::TestKv;
+use crate::txn::scheduler::test_kv::TestKv;
 
 fn b(s: &str) -> Bytes {
     Bytes::copy_from_slice(s.as_bytes())

@@ -27,7 +27,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tonic::{Status, Streaming};
 
 use super::client_service::ClientService;
-use super::grpc::check_cluster;
+use super::cluster_id::check_cluster;
 use super::service::Service;
 use crate::engine::blocking_reads::{self, BlockHook};
 use crate::txn::scheduler::blocking::{account, long_group};

@@ -10,7 +10,7 @@ use rutile_proto::reserved::PREFIXES;
 
 use super::client_service::ClientService;
 use super::service::Service;
-use crate::txn::test_kv::{TestClock, TestKv};
+use crate::txn::scheduler::test_kv::{TestClock, TestKv};
 
 /// Keys of a client, between and around the reserved prefixes.
 const OWN_KEYS: [&str; 6] = ["a", "m", "m0", "mykey", "table", "z"];

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::batch_commands;
 use super::client_service::ClientService;
+use super::cluster_id::check_cluster;
 use super::import::ImportService;
 use super::service::Service;
 use crate::engine::blocking_reads::detect_polls;
@@ -90,18 +91,6 @@ impl GrpcService {
     pub fn import_server(service: Service) -> ImportSstServer<ImportService> {
         ImportSstServer::new(ImportService(service)).max_decoding_message_size(MESSAGE_SIZE_BYTES_MAX)
     }
-}
-
-/// Rejects requests addressed to another cluster.
-pub(super) fn check_cluster(service: &Service, ctx: Option<&kvrpcpb::Context>) -> Result<(), Status> {
-    let requested = ctx.map_or(0, |c| c.cluster_id);
-    let actual = service.cluster_id();
-    if requested != 0 && actual != 0 && requested != actual {
-        return Err(Status::failed_precondition(format!(
-            "mismatch cluster id, need {actual} but got {requested}"
-        )));
-    }
-    Ok(())
 }
 
 macro_rules! unary {

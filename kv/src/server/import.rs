@@ -3,12 +3,12 @@
 use rutile_proto::import_sstpb::import_sst_server::ImportSst;
 use rutile_proto::import_sstpb::write_request::Chunk;
 use rutile_proto::import_sstpb::{
-    self, IngestRequest, IngestResponse, MultiIngestRequest, WriteRequest, WriteResponse,
+    IngestRequest, IngestResponse, MultiIngestRequest, WriteRequest, WriteResponse,
 };
 use rutile_proto::kvrpcpb::{CommandPri, Context};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::grpc::check_cluster;
+use super::cluster_id::check_cluster;
 use super::service::Service;
 
 /// Maximum number of received batches waiting to be written.
@@ -81,8 +81,4 @@ impl ImportSst for ImportService {
         check_cluster(&self.0, request.context.as_ref())?;
         Ok(Response::new(self.0.ingest(request).await))
     }
-}
-
-pub(super) fn error_response(message: impl Into<String>) -> WriteResponse {
-    WriteResponse { error: Some(import_sstpb::Error { message: message.into() }), ..Default::default() }
 }

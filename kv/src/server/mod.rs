@@ -2,8 +2,10 @@
 
 pub mod batch_commands;
 mod client_service;
+mod cluster_id;
 pub mod deadlock;
 pub mod encryption;
+mod error;
 pub mod grpc;
 pub mod health;
 pub mod import;
@@ -22,3 +24,5 @@ mod verify;
 mod client_service_tests;
 #[cfg(test)]
 mod tests;
+
+pub use error::Error;

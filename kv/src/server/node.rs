@@ -43,6 +43,7 @@ use tokio::task::JoinHandle;
 use tonic::{Status, Streaming};
 
 use super::deadlock::{self, DeadlockService};
+use super::error::Error;
 use super::grpc::{GrpcService, RaftReceiver};
 use super::health::HealthService;
 use super::raft_client::RaftClient;
@@ -50,7 +51,7 @@ use super::service::Service;
 use super::store_client::StoreClient;
 use super::verify::Verifier;
 use super::{encryption, load, salvage, status};
-use crate::config::{Config, ConfigError};
+use crate::config::Config;
 use crate::copr;
 use crate::copr::cache::ColumnCache;
 use crate::copr::spill::SpillFiles;
@@ -81,45 +82,6 @@ const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(1);
 const HALT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before a starting store tries an unavailable PD again.
 const PD_RETRY_DELAY: Duration = Duration::from_millis(500);
-
-/// An error that prevents a store from starting or serving. Displays as one line for the user.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The configuration is invalid.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// A storage engine error.
-    #[error(transparent)]
-    Engine(#[from] engine::Error),
-    /// A bootstrap error.
-    #[error(transparent)]
-    Bootstrap(#[from] bootstrap::Error),
-    /// A PD error.
-    #[error(transparent)]
-    Pd(#[from] pd_client::Error),
-    /// The only store of a cluster has lost more than single keys.
-    #[error(
-        "{reason}. No other node has this data, and it affects {affected}. Start with an empty directory and restore a \
-         backup, or see docs/operations/runbooks.md#data-damaged"
-    )]
-    Damaged {
-        /// The error that revealed the damage.
-        reason: String,
-        /// A description of the data.
-        affected: String,
-    },
-    /// An offline recovery cannot use the store.
-    #[error("{0}")]
-    Recovery(String),
-    /// A listener cannot be used.
-    #[error("cannot listen on {addr}: {source}")]
-    Listen {
-        /// The configured address.
-        addr: String,
-        /// The underlying I/O error.
-        source: std::io::Error,
-    },
-}
 
 /// The reason why a running store must be stopped.
 #[derive(Clone, Debug, Default)]

@@ -28,7 +28,7 @@ use tonic::transport::Channel;
 use crate::config::ByteSize;
 use crate::metrics;
 use crate::pd_client::PdClient;
-use crate::raftstore::apply::{Backlog, BacklogGuard};
+use crate::raftstore::backlog::{Backlog, BacklogGuard};
 use crate::raftstore::clock::MonotonicClock;
 use crate::raftstore::pacer::Pacer;
 use crate::raftstore::{RaftRouter, RaftTransport, SnapshotSource};

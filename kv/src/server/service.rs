@@ -10,13 +10,15 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_base::background;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
+use rutile_proto::import_sstpb::{
+    self, IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse,
+};
 use rutile_proto::kvrpcpb::*;
 use rutile_proto::{coprocessor, errorpb, key};
 
-use super::import::error_response;
 use super::key_samples::{KeyAccess, KeySamples, SampledRequest};
 use crate::copr::Endpoint;
+use crate::copr::row_keys::row_keys;
 use crate::import::Importer;
 use crate::pd_client::PdClient;
 use crate::raftstore::RaftKv;
@@ -85,6 +87,10 @@ macro_rules! with_text {
 fn raw_error_pair(error: &raw::Error) -> KvPair {
     let error = KeyError { abort: error.to_string(), ..KeyError::default() };
     KvPair { error: Some(Box::new(error)), ..KvPair::default() }
+}
+
+fn import_error(message: impl Into<String>) -> WriteResponse {
+    WriteResponse { error: Some(import_sstpb::Error { message: message.into() }), ..Default::default() }
 }
 
 fn error_message(error: txn::Error) -> Result<String, errorpb::Error> {
@@ -215,7 +221,7 @@ impl Service {
     pub fn kv_batch_get(&self, req: BatchGetRequest) -> BoxFuture<'_, BatchGetResponse> {
         Box::pin(async move {
             self.sample(KeyAccess::Read, &req.keys);
-            match self.0.scheduler.batch_get(&req).await {
+            match self.0.scheduler.batch_get(&req, row_keys).await {
                 Ok(response) => response,
                 Err(e) => match e.split() {
                     Err(error) => BatchGetResponse { region_error: Some(error), ..Default::default() },
@@ -232,7 +238,7 @@ impl Service {
     pub fn kv_scan(&self, req: ScanRequest) -> BoxFuture<'_, ScanResponse> {
         Box::pin(async move {
             self.sample(KeyAccess::Read, [&req.start_key]);
-            match self.0.scheduler.scan(&req).await {
+            match self.0.scheduler.scan(&req, row_keys).await {
                 Ok(response) => response,
                 Err(e) => match e.split() {
                     Err(error) => ScanResponse { region_error: Some(error), ..Default::default() },
@@ -382,7 +388,7 @@ impl Service {
         batches: impl Iterator<Item = WriteBatch> + Send + 'static,
     ) -> WriteResponse {
         let Some(importer) = self.0.importer.clone() else {
-            return error_response("SST import is not enabled on this store");
+            return import_error("SST import is not enabled on this store");
         };
         let writing = async move {
             let writer = importer.clone();
@@ -407,7 +413,7 @@ impl Service {
         };
         match written {
             Ok(metas) => WriteResponse { metas, error: None },
-            Err(error) => error_response(error),
+            Err(error) => import_error(error),
         }
     }
 

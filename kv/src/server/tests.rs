@@ -23,7 +23,7 @@ use super::grpc::{GrpcService, RaftReceiver};
 use super::health::HealthService;
 use super::service::Service;
 use crate::engine::Cf;
-use crate::txn::test_kv::{TestClock, TestKv};
+use crate::txn::scheduler::test_kv::{TestClock, TestKv};
 
 const CLUSTER_ID: u64 = 7;
 

@@ -13,6 +13,7 @@
 //! [`lock_wait`]: lock_manager::lock_wait
 
 pub mod actions;
+pub mod cache_fill;
 pub mod commands;
 pub mod error;
 mod feed;
@@ -21,8 +22,6 @@ pub mod lock_manager;
 pub mod read;
 pub mod scheduler;
 
-#[cfg(test)]
-pub(crate) mod test_kv;
 #[cfg(test)]
 mod tests;
 

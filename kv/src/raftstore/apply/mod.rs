@@ -5,7 +5,6 @@
 //!
 //! Invariant: a region's apply state in RocksDB covers exactly the entries whose effects are in RocksDB.
 
-mod backlog;
 pub(crate) mod conf_change;
 mod exec;
 pub(super) mod gc_progress;
@@ -29,13 +28,14 @@ use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::RaftApplyState;
 
-pub(crate) use self::backlog::{Backlog, BacklogGuard};
 use self::gc_progress::TrackedProgress;
 use self::locks::LockChanges;
 use self::records::RecordChanges;
 use super::api::WriteCallback;
 use super::context::{Observers, StoreContext};
-use super::messages::{Callback, ClearTask, ExecResult, HashTask, RegionTask, SnapshotTask, StoreMsg};
+use super::messages::{
+    ApplyMsg, ApplyTask, Callback, ClearTask, ExecResult, HashTask, RegionTask, SnapshotTask, StoreMsg,
+};
 use super::registry::RegionHandle;
 use super::storage::ingest::IngestedFiles;
 use super::{command, keys, region_error, threads};
@@ -44,41 +44,6 @@ use crate::metrics;
 
 /// A batch is written once it reaches this size, even if more entries are queued.
 const BATCH_SIZE_BYTES_MAX: usize = 4 << 20;
-
-/// Committed entries of one region, with their callbacks in index order.
-pub(crate) struct ApplyTask {
-    pub(crate) region_id: RegionId,
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) callbacks: Vec<(u64, Callback)>,
-    /// Time at which the entries were queued, for metrics.
-    pub(crate) queued_at: Instant,
-    /// Counts the entries towards the backlog while they are queued.
-    pub(crate) backlog_guard: Option<BacklogGuard>,
-}
-
-/// A message to an apply thread.
-pub(crate) enum ApplyMsg {
-    /// Registers a peer at its current applied index.
-    Register {
-        region: Arc<metapb::Region>,
-        handle: Arc<RegionHandle>,
-        /// The region is waiting to be merged into another.
-        merging: bool,
-        /// The last index in the peer's log. An earlier process may have applied the entries up to it.
-        replay_end: u64,
-    },
-    /// Applies entries of any of the thread's regions, in order.
-    Apply(Vec<ApplyTask>),
-    /// Unregisters the peer and replaces its data with a snapshot.
-    Snapshot(SnapshotTask),
-    /// Unregisters the peer and deletes its data.
-    Clear(ClearTask),
-    /// Resumes a paused region.
-    Resume {
-        region_id: RegionId,
-    },
-    Stop,
-}
 
 /// The state machine of one region. Counterpart of TiKV's `ApplyDelegate`.
 struct ApplyDelegate {

@@ -6,9 +6,9 @@ use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 
 use super::Peer;
-use crate::raftstore::apply::{ApplyMsg, ApplyTask};
 use crate::raftstore::command::KIND_WRITE;
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::messages::{ApplyMsg, ApplyTask};
 
 /// More entries than this are not delayed, because they make a large enough batch.
 const DELAYED_BYTES_MAX: usize = 256 << 10;

@@ -14,12 +14,11 @@ use rutile_proto::raft_serverpb::{MergeState, PeerState, RegionLocalState};
 
 use super::Peer;
 use crate::engine::{self, Engine};
-use crate::raftstore::apply::ApplyMsg;
 use crate::raftstore::apply::conf_change::is_joint;
 use crate::raftstore::apply::merge::{have_same_stores, merge_regions};
 use crate::raftstore::command::{self, CommitMergeCommand, PrepareMergeCommand};
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::messages::{AdminCallback, Callback, StoreMsg};
+use crate::raftstore::messages::{AdminCallback, ApplyMsg, Callback, StoreMsg};
 use crate::raftstore::region_error;
 use crate::raftstore::storage::epoch_history;
 

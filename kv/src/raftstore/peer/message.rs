@@ -9,8 +9,8 @@ use rutile_proto::raft_serverpb::{ExtraMessageType, RaftMessage};
 use super::{Peer, validate};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::disk_state::DiskLevel;
+use crate::raftstore::follower_health::FollowerHealth;
 use crate::raftstore::messages::{PdEvent, PeerProgress};
-use crate::raftstore::registry::FollowerHealth;
 
 /// Maximum number of cached non-member senders.
 const PEER_CACHE_LEN_MAX: usize = 8;

@@ -25,20 +25,20 @@ use raft::{RawNode, StateRole};
 use rutile_proto::ids::{PeerId, RegionId};
 use rutile_proto::{errorpb, metapb};
 
+pub(crate) use self::message::{is_initial_message, wrap_message};
 use self::read::ReadIndexQueue;
+pub(crate) use self::ready::{PendingReady, UnpersistedReady};
+pub(crate) use self::unloaded::UnloadedPeer;
 use super::api::RegionEvent;
-use super::apply::ApplyMsg;
 use super::context::StoreContext;
 use super::messages::Callback;
 use super::region_error;
-use super::registry::{FollowerHealth, ReadDelegate, RegionHandle};
+use super::registry::{ReadDelegate, RegionHandle};
 use super::storage::peer_storage::PeerStorage;
 use crate::engine::{Error, Result};
 use crate::metrics;
-
-pub(crate) use self::message::{is_initial_message, wrap_message};
-pub(crate) use self::ready::{PendingReady, UnpersistedReady};
-pub(crate) use self::unloaded::UnloadedPeer;
+use crate::raftstore::follower_health::FollowerHealth;
+use crate::raftstore::messages::ApplyMsg;
 
 /// Maximum size of the entries in one append message, unless a single entry is larger.
 const APPEND_SIZE_BYTES_MAX: usize = 1 << 20;

@@ -8,9 +8,8 @@ use rutile_proto::ids::{PeerId, RegionId};
 use super::{APPEND_SIZE_BYTES_MAX, Peer};
 use crate::engine::{RaftLogBatch, Result};
 use crate::metrics;
-use crate::raftstore::apply::ApplyTask;
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::messages::{Callback, SnapshotTask};
+use crate::raftstore::messages::{ApplyTask, Callback, SnapshotTask};
 
 /// The work that remains for a peer after the round's log write.
 pub(crate) struct PendingReady {

@@ -12,11 +12,10 @@ use rutile_proto::raft_serverpb::{RaftSnapshotData, RaftTruncatedState};
 use super::{Peer, validate};
 use crate::engine::{Error, RaftLogBatch, Result};
 use crate::raftstore::api::RegionEvent;
-use crate::raftstore::apply::ApplyMsg;
 use crate::raftstore::command::{KIND_COMMIT_MERGE, KIND_INGEST};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::disk_state::DiskLevel;
-use crate::raftstore::messages::{RegionTask, SnapshotTask, StoreMsg};
+use crate::raftstore::messages::{ApplyMsg, RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::RegionHandle;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
 

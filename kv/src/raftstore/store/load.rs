@@ -1,18 +1,17 @@
 //! Loads a store's peers from disk at startup and finishes operations that a crash interrupted.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message as _;
 use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
-use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
+use rutile_proto::raft_serverpb::PeerState;
 
-use crate::engine::{Cf, Engine, Error, IterOptions, Result};
+use crate::engine::Result;
 use crate::raftstore::context::StoreContext;
-use crate::raftstore::keys;
 use crate::raftstore::messages::{ClearTask, SnapshotTask};
 use crate::raftstore::peer::Peer;
+use crate::raftstore::storage::region_states::{PersistedRegion, corrupt, load_region_states};
 use crate::raftstore::storage::snapshot::SnapshotFiles;
 use crate::raftstore::worker::ingest_gc;
 use crate::raftstore::worker::region::{apply_lost_snapshot, apply_snapshot, clear};
@@ -41,52 +40,6 @@ pub(super) fn load_peers(ctx: &StoreContext) -> Result<Vec<Peer>> {
         }
     }
     Ok(peers)
-}
-
-fn corrupt(engine: &Engine, region_id: RegionId, record: &str) -> Error {
-    let dir = engine.dir().display();
-    Error::Corruption(format!("{dir}: {record} of region {region_id} cannot be decoded"))
-}
-
-/// A region's records in the engine.
-pub(crate) struct PersistedRegion {
-    pub(crate) region: metapb::Region,
-    pub(crate) kind: PeerState,
-    pub(crate) applied: Option<u64>,
-    pub(crate) merge: Option<MergeState>,
-}
-
-/// Returns the regions in the engine, with their applied indexes.
-pub(crate) fn load_region_states(engine: &Engine) -> Result<BTreeMap<RegionId, PersistedRegion>> {
-    let snapshot = Arc::new(engine.snapshot());
-    let options = IterOptions {
-        lower: keys::REGIONS_MIN.to_vec(),
-        upper: keys::REGIONS_MAX.to_vec(),
-        ..Default::default()
-    };
-    let mut iter = snapshot.iter(Cf::Raft, options);
-    let mut states = BTreeMap::new();
-    let mut valid = iter.seek_to_first()?;
-    while valid {
-        if let Some(id) = keys::decode_region_state_key(iter.key()) {
-            let state =
-                RegionLocalState::decode(iter.value()).map_err(|_| corrupt(engine, id, "the state"))?;
-            let kind = state.state();
-            let mut region = state.region.ok_or_else(|| corrupt(engine, id, "the (empty) state"))?;
-            region.peers.shrink_to_fit();
-            let applied = match snapshot.get(Cf::Raft, &keys::apply_state(id))? {
-                Some(applied) => {
-                    let applied = RaftApplyState::decode(applied);
-                    Some(applied.map_err(|_| corrupt(engine, id, "the apply state"))?.applied_index)
-                }
-                None => None,
-            };
-            let region = metapb::Region { id: id.get(), ..region };
-            states.insert(id, PersistedRegion { region, kind, applied, merge: state.merge_state });
-        }
-        valid = iter.next()?;
-    }
-    Ok(states)
 }
 
 fn interrupted_snapshots(ctx: &StoreContext) -> Result<Vec<(SnapshotFiles, SnapshotTask)>> {

@@ -32,9 +32,9 @@ use super::api::{
     AppliedRegions, FailureFlag, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent,
     RegionObserver, RegionResult, WriteCallback, WriteData,
 };
-use super::apply::{Applier, ApplyMsg, Backlog, gc_progress};
+use super::apply::{Applier, gc_progress};
 use super::clock::MonotonicClock;
-use super::command::{GcProgress, GcProgressCommand};
+use super::command::{self, GcProgress, GcProgressCommand};
 use super::context::{RaftRouter, RaftTransport, StoreContext};
 use super::disk_state::{DiskLevel, DiskState};
 use super::lease::{StoreLeases, lease_duration};
@@ -48,11 +48,13 @@ use super::storage::ingest::{self, IngestedFiles};
 use super::store_loop::StoreLoop;
 use super::worker::region::RegionWorker;
 use super::write_throttle::WriteThrottle;
-use super::{RegionSnapshot, command, region_error, worker};
+use super::{RegionSnapshot, region_error, worker};
 use crate::config::RaftConfig;
 use crate::engine::{Engine, EngineSnapshot, Error, RaftLog, Result};
 use crate::metrics;
 use crate::pd_client::PdClient;
+use crate::raftstore::backlog::Backlog;
+use crate::raftstore::messages::ApplyMsg;
 
 /// Larger proposals take more permits, so that pending proposals are also bounded in bytes.
 const BYTES_PER_PERMIT: usize = 8 << 10;

@@ -11,8 +11,8 @@ use std::time::Duration;
 use rutile_proto::ids::RegionId;
 
 use super::peers::Peers;
-use crate::raftstore::apply::{ApplyMsg, ApplyTask};
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::messages::{ApplyMsg, ApplyTask};
 use crate::raftstore::peer::Peer;
 use crate::raftstore::threads;
 

@@ -9,10 +9,9 @@ use rutile_proto::metapb;
 use super::StoreLoop;
 use crate::metrics;
 use crate::raftstore::api::RegionEvent;
-use crate::raftstore::apply::ApplyMsg;
 use crate::raftstore::apply::merge::merged_tombstone;
 use crate::raftstore::command::CommitMergeCommand;
-use crate::raftstore::messages::{AdminCallback, ClearTask, StoreMsg};
+use crate::raftstore::messages::{AdminCallback, ApplyMsg, ClearTask, StoreMsg};
 use crate::raftstore::region_error;
 
 impl StoreLoop {

@@ -28,12 +28,12 @@ use self::incoming::PendingVotes;
 use self::log_writer::LogWriter;
 use self::peers::Peers;
 use super::api::FailureFlag;
-use super::apply::ApplyMsg;
 use super::context::StoreContext;
 use super::messages::{Callback, ExecResult, StoreMsg};
 use super::peer::{Peer, PendingReady};
 use super::region_error;
 use crate::engine::{RaftLogBatch, Result};
+use crate::raftstore::messages::ApplyMsg;
 
 /// Maximum number of messages handled per round.
 const MESSAGES_MAX: usize = 4096;

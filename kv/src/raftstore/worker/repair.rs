@@ -21,7 +21,7 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::StoreMsg;
 use crate::raftstore::registry::data_range;
 use crate::raftstore::repair;
-use crate::raftstore::store::load::load_region_states;
+use crate::raftstore::storage::region_states::load_region_states;
 
 /// The pause after a pass is this many times its duration, within the following bounds.
 const PAUSE_FACTOR: u32 = 4;

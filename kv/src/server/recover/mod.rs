@@ -27,7 +27,7 @@ use rutile_proto::{codec, key};
 
 pub use self::plan::{Loss, Plan, PlannedRange};
 pub use self::report::{LogPosition, Replica, StoreReport};
-use super::node::{Error, OpenedStorage};
+use super::node::OpenedStorage;
 use super::salvage;
 use crate::config::{Config, RaftConfig};
 use crate::engine::{self, Cf, Engine, RaftLog};
@@ -36,6 +36,7 @@ use crate::mvcc::{self, ReadOptions};
 use crate::pd_client::GrpcPdClient;
 use crate::raftstore::command::{KIND_COMMIT_MERGE, KIND_INGEST};
 use crate::raftstore::{NoopTransport, RaftStore, RegionSnapshot, StoreOptions, keys};
+use crate::server::Error;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without progress after which a merge or an ingestion is taken to need data that only other stores have.

@@ -20,7 +20,7 @@ use crate::raftstore::command::{self, ModifyRef, RaftCommand};
 use crate::raftstore::keys;
 use crate::raftstore::storage::ingest::check_file;
 use crate::raftstore::storage::peer_storage::{INIT_LOG_INDEX, INIT_LOG_TERM};
-use crate::raftstore::store::load::{PersistedRegion, load_region_states};
+use crate::raftstore::storage::region_states::{PersistedRegion, load_region_states};
 
 const POSITIONS_MAX: usize = 64;
 /// Maximum number of entries that are searched for a region's newest commit.

@@ -26,8 +26,7 @@ use crate::config::Config;
 use crate::engine::{self, Engine, Error, RaftLog, Result, Salvaged, describe_keys, sst_numbers};
 use crate::pd_client::PdClient;
 use crate::raftstore::repair::{KEPT_DIR, LOG_DIR};
-use crate::raftstore::store::load::load_region_states;
-use crate::server::node;
+use crate::raftstore::storage::region_states::load_region_states;
 
 pub(crate) const ENGINE_DIR: &str = "db";
 /// The directories of the files that wait to be ingested.
@@ -45,7 +44,7 @@ const SALVAGES_MAX: usize = 3;
 pub async fn open(
     config: &Config,
     pd: Option<&dyn PdClient>,
-) -> std::result::Result<(Engine, RaftLog), node::Error> {
+) -> std::result::Result<(Engine, RaftLog), crate::server::Error> {
     let mut salvages = 0;
     loop {
         match run_blocking(config, open_unless_noted).await {
@@ -126,7 +125,7 @@ struct Changes {
     given_up: Option<String>,
 }
 
-fn salvage(config: &Config, has_other_stores: bool) -> std::result::Result<(), node::Error> {
+fn salvage(config: &Config, has_other_stores: bool) -> std::result::Result<(), crate::server::Error> {
     let dir = &config.data_dir;
     let note = read_note(dir, DAMAGED_NOTE)?.unwrap_or_default();
     let reason = note.lines().next_back().unwrap_or_default();
@@ -137,7 +136,7 @@ fn salvage(config: &Config, has_other_stores: bool) -> std::result::Result<(), n
         }
         // The next start then accepts a file that has been put back.
         remove_note(dir, DAMAGED_NOTE)?;
-        return Err(node::Error::Damaged { reason: reason.to_owned(), affected });
+        return Err(crate::server::Error::Damaged { reason: reason.to_owned(), affected });
     }
     if has_other_stores {
         set_aside.extend(ingested_sources(dir, &note));

@@ -23,7 +23,7 @@ use crate::config::RaftLogConfig;
 use crate::engine::{Cf, Engine, Error, RaftLog, Result};
 use crate::raftstore::keys;
 use crate::raftstore::storage::peer_storage::INIT_LOG_INDEX;
-use crate::raftstore::store::load::load_region_states;
+use crate::raftstore::storage::region_states::load_region_states;
 
 const BATCH_SIZE_BYTES: usize = 1 << 20;
 

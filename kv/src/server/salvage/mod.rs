@@ -24,12 +24,11 @@ use tokio::sync::watch;
 
 pub use self::damage::open;
 pub(crate) use self::damage::{ENGINE_DIR, RECEIVED_DIRS};
-use super::node;
 use crate::engine::{Engine, Error, RaftLog};
 use crate::pd_client::PdClient;
 use crate::raftstore::RaftStore;
 use crate::raftstore::repair::{KEPT_DIR, REASON_FILE};
-use crate::raftstore::store::load::load_region_states;
+use crate::raftstore::storage::region_states::load_region_states;
 
 const OUTDATED_NOTE: &str = "OUTDATED";
 const DAMAGED_NOTE: &str = "DAMAGED";
@@ -96,7 +95,7 @@ pub async fn start_generation(
     log: &RaftLog,
     pd: &dyn PdClient,
     store_id: StoreId,
-) -> Result<u64, node::Error> {
+) -> Result<u64, crate::server::Error> {
     let stores = pd.get_all_stores().await?;
     let known = stores.iter().find(|store| store.id() == store_id).map_or(0, |store| store.log_generation);
     let own = log.generation()?;
@@ -139,7 +138,7 @@ async fn replaceable_replicas(
     pd: &dyn PdClient,
     store_id: StoreId,
     is_alone: bool,
-) -> Result<Vec<RegionId>, node::Error> {
+) -> Result<Vec<RegionId>, crate::server::Error> {
     let is_only_voter = |region: &metapb::Region| {
         region.peers.iter().all(|peer| peer.store_id() == store_id || peer.role() == PeerRole::Learner)
     };

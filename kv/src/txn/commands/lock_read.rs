@@ -19,11 +19,11 @@ use crate::txn::actions::conflict::can_be_abandoned;
 use crate::txn::actions::lock_key::{KeyLockProps, KeyRead, lock_key, requested_mode};
 use crate::txn::actions::lock_scan::{ScanProps, lock_scan, read_page};
 use crate::txn::actions::reader::CommandReader;
+use crate::txn::cache_fill::MissKind;
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::lock_wait::{WaitHandle, WaitRequest};
 use crate::txn::lock_manager::mode::{Holder, LockMode};
 use crate::txn::lock_manager::span::KeySpan;
-use crate::txn::read::cached::MissKind;
 use crate::txn::scheduler::Scheduler;
 use crate::txn::scheduler::locking::RangeLocks;
 

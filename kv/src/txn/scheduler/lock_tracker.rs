@@ -383,7 +383,7 @@ mod tests {
 
     use super::*;
     use crate::raftstore::{Modify, WriteData};
-    use crate::txn::test_kv::TestKv;
+    use crate::txn::scheduler::test_kv::TestKv;
 
     fn ready() -> LockTracker {
         let tracker = LockTracker::new(1, 1);

@@ -12,6 +12,8 @@ mod push_pauses;
 pub(in crate::txn) mod quiet;
 pub mod resolved_ts;
 pub mod store_rpc;
+#[cfg(test)]
+pub(crate) mod test_kv;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -31,6 +33,7 @@ use self::push_pauses::PushPauses;
 use self::resolved_ts::ResolvedTs;
 use self::store_rpc::StoreRpc;
 use super::actions::reader::CommandReader;
+use super::cache_fill::CacheFiller;
 use super::error::{Error, Result};
 use super::lock_manager::concurrency::{ConcurrencyManager, InFlightLocks};
 use super::lock_manager::latch::{LatchGuard, Latches};
@@ -38,7 +41,6 @@ use super::lock_manager::lock_wait::LockWaitQueues;
 use super::lock_manager::memory_locks::{MemoryLocks, RegionView};
 use super::lock_manager::range_latch::{RangeLatchGuard, RangeLatches};
 use super::lock_manager::span::KeySpan;
-use super::read::cached::FillQueue;
 use crate::engine::Cf;
 use crate::mvcc::key::Key;
 use crate::mvcc::reader::MvccReader;
@@ -98,7 +100,7 @@ struct Inner {
     feed_scans: tokio::sync::Semaphore,
     store_rpc: OnceLock<Arc<dyn StoreRpc>>,
     version_caches: Arc<VersionCaches>,
-    fill_queue: Arc<FillQueue>,
+    cache_filler: CacheFiller,
 }
 
 /// Runs transactional commands on a store. Cheap to clone.
@@ -167,6 +169,8 @@ impl Scheduler {
         raft.observe(Arc::new(memory_locks.clone()));
         let lock_wait = LockWaitQueues::default();
         raft.observe(Arc::new(lock_wait.clone()));
+        let version_caches = Arc::<VersionCaches>::default();
+        let cache_filler = CacheFiller::new(Arc::clone(&raft), Arc::clone(&version_caches));
         let inner = Arc::new(Inner {
             raft,
             timestamps,
@@ -184,8 +188,8 @@ impl Scheduler {
             resolved: ResolvedTs::default(),
             feed_scans: tokio::sync::Semaphore::new(FEED_SCANS_MAX),
             store_rpc: OnceLock::new(),
-            version_caches: Arc::default(),
-            fill_queue: Arc::default(),
+            version_caches,
+            cache_filler,
         });
         inner.raft.observe(Arc::new(LockHandover::new(&inner)));
         Scheduler(inner)
@@ -268,9 +272,9 @@ impl Scheduler {
         &self.0.version_caches
     }
 
-    /// Returns the pending fills of the version caches.
-    pub(in crate::txn) fn fill_queue(&self) -> &Arc<FillQueue> {
-        &self.0.fill_queue
+    /// Returns the filler of the version caches.
+    pub(in crate::txn) fn cache_filler(&self) -> &CacheFiller {
+        &self.0.cache_filler
     }
 
     /// Returns the lock wait queues.

@@ -655,7 +655,7 @@ mod tests {
     use super::*;
     use crate::raftstore::LockObserver;
     use crate::txn::scheduler::store_rpc::StoreRpc;
-    use crate::txn::test_kv::test_scheduler;
+    use crate::txn::scheduler::test_kv::test_scheduler;
 
     /// Stores that acknowledge every leader while they are reachable.
     #[derive(Default)]

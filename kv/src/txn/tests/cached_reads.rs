@@ -9,12 +9,12 @@ use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::kvrpcpb::*;
 
 use super::lock_read::{exclusive, scan};
-use super::{TxnHarness, b, mutation, prewrite_request};
+use super::{TxnHarness, b, mutation, no_rows, prewrite_request};
 use crate::mvcc::key::Key;
 use crate::mvcc::reader::MvccReader;
 use crate::mvcc::version_cache::{CacheView, RowLoader};
 use crate::raftstore::RecordObserver;
-use crate::txn::read::cached::MissKind;
+use crate::txn::cache_fill::MissKind;
 
 const KEYS: usize = 40;
 
@@ -268,7 +268,7 @@ async fn cached_region_end_is_discarded_after_merge() {
         let context = Some(at_epoch(version));
         let keys = keys.iter().map(|key| b(key)).collect();
         let request = BatchGetRequest { context, keys, version: 20, ..BatchGetRequest::default() };
-        harness.scheduler.batch_get(&request).await.unwrap().pairs.len()
+        harness.scheduler.batch_get(&request, no_rows).await.unwrap().pairs.len()
     };
     harness.kv.set_end(b"m");
     for _ in 0..5 {

@@ -22,7 +22,8 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::*;
 
 use super::scheduler::Scheduler;
-use super::test_kv::{TestKv, test_scheduler};
+use super::scheduler::test_kv::{TestKv, test_scheduler};
+use crate::mvcc::key::Key;
 
 /// Test harness that wraps the commands with concise arguments.
 pub struct TxnHarness {
@@ -129,7 +130,7 @@ impl TxnHarness {
     }
 
     pub async fn scan(&self, req: ScanRequest) -> Vec<String> {
-        let pairs = self.scheduler.scan(&req).await.unwrap().pairs;
+        let pairs = self.scheduler.scan(&req, no_rows).await.unwrap().pairs;
         let text = |b: &Bytes| String::from_utf8(b.to_vec()).unwrap();
         let show = |p: &KvPair| match &p.error {
             Some(e) => format!("locked by {}", e.locked.as_ref().unwrap().lock_version),
@@ -142,4 +143,9 @@ impl TxnHarness {
         let req = ScanLockRequest { max_version: max_ts, ..Default::default() };
         self.scheduler.scan_lock(&req).await.unwrap().locks
     }
+}
+
+/// The decoder for reads that do not follow index entries to their rows.
+fn no_rows(_: &RowLookup, _: &[KvPair]) -> Vec<Key> {
+    Vec::new()
 }

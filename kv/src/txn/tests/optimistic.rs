@@ -3,7 +3,7 @@
 use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::*;
 
-use super::{TxnHarness, b, mutation, prewrite_request, put};
+use super::{TxnHarness, b, mutation, no_rows, prewrite_request, put};
 use crate::engine::Cf;
 
 #[tokio::test]
@@ -172,7 +172,7 @@ async fn changed_since_scan_returns_changed_keys() {
     assert_eq!(s.scan(changed(35, 40, 10)).await, Vec::<String>::new());
     s.prewrite(prewrite_request(50, vec![put("f", "1")])).await.unwrap();
     assert_eq!(s.scan(changed(35, 45, 10)).await, Vec::<String>::new());
-    let locked = s.scheduler.scan(&changed(35, 60, 10)).await.unwrap().error.unwrap();
+    let locked = s.scheduler.scan(&changed(35, 60, 10), no_rows).await.unwrap().error.unwrap();
     assert_eq!(locked.locked.unwrap().lock_version, 50);
     let bypass = Context { resolved_locks: vec![50], ..Default::default() };
     let passed = ScanRequest { context: Some(bypass), ..changed(35, 60, 10) };
@@ -226,8 +226,11 @@ async fn batch_get_reports_keys_and_locks() {
     s.write(10, 20, vec![put("a", "1"), put("b", "2")]).await;
     s.prewrite(prewrite_request(30, vec![put("c", "3")])).await.unwrap();
     let keys = ["c", "b", "x", "a"].map(b).to_vec();
-    let response =
-        s.scheduler.batch_get(&BatchGetRequest { keys, version: 40, ..Default::default() }).await.unwrap();
+    let response = s
+        .scheduler
+        .batch_get(&BatchGetRequest { keys, version: 40, ..Default::default() }, no_rows)
+        .await
+        .unwrap();
     assert!(response.pairs[0].error.as_ref().unwrap().locked.is_some());
     assert_eq!((&response.pairs[1].value, &response.pairs[2].value), (&b("2"), &b("1")));
     assert_eq!(response.pairs.len(), 3);
@@ -251,14 +254,14 @@ async fn responses_respect_max_bytes() {
             (2000, 2, 2, false),
             (9000, 10, 5, false),
         ] {
-            let response = s.scheduler.scan(&scan(max_bytes, limit)).await.unwrap();
+            let response = s.scheduler.scan(&scan(max_bytes, limit), no_rows).await.unwrap();
             assert_eq!((response.pairs.len(), response.cut_short), (pairs, cut_short), "{max_bytes} {limit}");
         }
     }
     let keys = ["e", "x", "a", "y", "b"].map(b).to_vec();
     for (max_bytes, pairs, left_off) in [(0, 3, 0), (1, 1, 4), (1500, 2, 2), (9000, 3, 0)] {
         let get = BatchGetRequest { keys: keys.clone(), version: 99, max_bytes, ..Default::default() };
-        let response = s.scheduler.batch_get(&get).await.unwrap();
+        let response = s.scheduler.batch_get(&get, no_rows).await.unwrap();
         assert_eq!((response.pairs.len(), response.left_off), (pairs, left_off), "{max_bytes}");
     }
 }

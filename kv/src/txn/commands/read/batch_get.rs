@@ -4,13 +4,15 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{BatchGetRequest, BatchGetResponse, Context, KvPair, RowLookup};
 
 use super::bytes_max;
+use super::row_lookup::RowKeyDecoder;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::mvcc::{Error as MvccError, ReadOptions};
 use crate::raftstore::region_error::key_not_in_region;
+use crate::txn::cache_fill::MissKind;
 use crate::txn::commands::keys;
 use crate::txn::error::{Error, Result};
-use crate::txn::read::cached::{CachedRead, MissKind};
+use crate::txn::read::cached::CachedRead;
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::Scheduler;
 
@@ -24,7 +26,11 @@ impl Scheduler {
     /// # Errors
     ///
     /// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
-    pub async fn batch_get(&self, req: &BatchGetRequest) -> Result<BatchGetResponse> {
+    pub async fn batch_get(
+        &self,
+        req: &BatchGetRequest,
+        row_keys: RowKeyDecoder,
+    ) -> Result<BatchGetResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         let keys = keys(&req.keys);
@@ -43,7 +49,8 @@ impl Scheduler {
             let lookup = RowLookup::default();
             let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
             let bytes_left = bytes_max(req.max_bytes).saturating_sub(bytes);
-            rows = Box::pin(self.rows_of_entries(&ctx, &options, &lookup, &pairs, bytes_left)).await;
+            rows =
+                Box::pin(self.rows_of_entries(&ctx, &options, row_keys, &lookup, &pairs, bytes_left)).await;
             rows.retain(|row| !row.key.is_empty());
         }
         Ok(BatchGetResponse { pairs, left_off, rows, ..BatchGetResponse::default() })

@@ -7,8 +7,9 @@ use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::raftstore::region_error::key_not_in_region;
+use crate::txn::cache_fill::MissKind;
 use crate::txn::error::Result;
-use crate::txn::read::cached::{CachedRead, MissKind};
+use crate::txn::read::cached::CachedRead;
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::Scheduler;
 

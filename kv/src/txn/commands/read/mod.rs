@@ -4,7 +4,7 @@ mod batch_get;
 mod export;
 mod get;
 mod mvcc_get_by_key;
-mod row_lookup;
+pub(super) mod row_lookup;
 mod sample_rows;
 mod scan;
 mod scan_lock;

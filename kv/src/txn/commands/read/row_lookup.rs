@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use rutile_proto::kvrpcpb::{Context, KvPair, RowLookup};
 use rutile_proto::{key, metapb};
-use rutile_types::index_key;
-use rutile_types::scan::{INDEX_ID_LEN, PREFIX_LEN, RECORD_PREFIX_SEP, split_value};
 
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
-use crate::mvcc::pair::Arena;
 use crate::txn::scheduler::Scheduler;
+
+/// Returns the row key of each index entry, up to the first pair that is not an index entry. The caller supplies
+/// this function, because the format of an index entry belongs to the SQL layer.
+pub type RowKeyDecoder = fn(&RowLookup, &[KvPair]) -> Vec<Key>;
 
 /// The rows to read in one region.
 struct RegionRows {
@@ -29,12 +30,13 @@ impl Scheduler {
         &self,
         ctx: &Context,
         options: &ReadOptions,
+        row_keys: RowKeyDecoder,
         lookup: &RowLookup,
         entries: &[KvPair],
         mut bytes_left: usize,
     ) -> Vec<KvPair> {
         let mut rows = vec![KvPair::default(); entries.len()];
-        for RegionRows { region, keys, positions } in self.row_keys_by_region(lookup, entries) {
+        for RegionRows { region, keys, positions } in self.group_by_region(row_keys(lookup, entries)) {
             let Some(ctx) = self.leader_context(ctx, &region) else { continue };
             let Ok(pairs) = self.read_keys(&ctx, options, &keys, bytes_left).await else { continue };
             for (position, pair) in positions.into_iter().zip(pairs) {
@@ -47,18 +49,10 @@ impl Scheduler {
         rows
     }
 
-    /// Groups the entries' row keys by the local regions that contain them.
-    fn row_keys_by_region(&self, lookup: &RowLookup, entries: &[KvPair]) -> Vec<RegionRows> {
+    /// Groups row keys by the local regions that contain them.
+    fn group_by_region(&self, row_keys: Vec<Key>) -> Vec<RegionRows> {
         let mut groups = Vec::<RegionRows>::new();
-        let mut arena = Arena::default();
-        let mut raw = Vec::new();
-        for (position, entry) in entries.iter().enumerate() {
-            let Some((table, handle)) = table_and_handle(lookup, entry) else { break };
-            raw.clear();
-            raw.extend_from_slice(table);
-            raw.extend_from_slice(RECORD_PREFIX_SEP);
-            raw.extend_from_slice(handle);
-            let row_key = Key::from_raw(&arena.value(&raw));
+        for (position, row_key) in row_keys.into_iter().enumerate() {
             let holds_key = |group: &&mut RegionRows| {
                 key::in_range(row_key.encoded(), &group.region.start_key, &group.region.end_key)
             };
@@ -85,18 +79,4 @@ impl Scheduler {
         let ctx = Context { replica_read: false, read_index: None, ..ctx.clone() };
         Some(Context { region_id, region_epoch, peer: status.leader, term: 0, ..ctx })
     }
-}
-
-/// Returns the table prefix and the row handle of an index entry, or `None` if the pair is not one.
-fn table_and_handle<'e>(lookup: &RowLookup, entry: &'e KvPair) -> Option<(&'e [u8], &'e [u8])> {
-    let table = entry.key.get(..PREFIX_LEN - RECORD_PREFIX_SEP.len())?;
-    if let (Some(handle), _) = split_value(&entry.value).ok()? {
-        return Some((table, handle));
-    }
-    let mut rest = entry.key.get(PREFIX_LEN + INDEX_ID_LEN..)?;
-    for part in &lookup.parts {
-        let value_len = part.value_len.map(|len| len as usize);
-        rest = rest.get(index_key::part_len(rest, value_len, part.descending).ok()?..)?;
-    }
-    Some((table, rest))
 }

@@ -7,6 +7,7 @@ use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Context, IsolationLevel, KvPair, ScanRequest, ScanResponse};
 
+use super::row_lookup::RowKeyDecoder;
 use super::{INLINE_SCAN_LIMIT, bytes_max};
 use crate::mvcc::changes::changed_since;
 use crate::mvcc::pair::{Arena, PairKey};
@@ -14,8 +15,9 @@ use crate::mvcc::scanner::MvccScanner;
 use crate::mvcc::version_cache::{CacheMiss, CacheView};
 use crate::mvcc::{self, ReadOptions};
 use crate::raftstore::{FlowCounter, RegionSnapshot};
+use crate::txn::cache_fill::MissKind;
 use crate::txn::error::{Error, Result};
-use crate::txn::read::cached::{CachedRead, MissKind};
+use crate::txn::read::cached::CachedRead;
 use crate::txn::read::encoded_bound;
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::Scheduler;
@@ -35,7 +37,7 @@ impl Scheduler {
     /// # Errors
     ///
     /// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
-    pub async fn scan(&self, req: &ScanRequest) -> Result<ScanResponse> {
+    pub async fn scan(&self, req: &ScanRequest, row_keys: RowKeyDecoder) -> Result<ScanResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let mut options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         options.key_only = req.key_only;
@@ -61,7 +63,7 @@ impl Scheduler {
         let rows = match &req.row_lookup {
             Some(lookup) if !pairs.is_empty() => {
                 let bytes_left = bytes_max.saturating_sub(bytes);
-                Box::pin(self.rows_of_entries(&ctx, &options, lookup, &pairs, bytes_left)).await
+                Box::pin(self.rows_of_entries(&ctx, &options, row_keys, lookup, &pairs, bytes_left)).await
             }
             _ => Vec::new(),
         };

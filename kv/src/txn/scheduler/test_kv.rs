@@ -13,7 +13,7 @@ use rutile_proto::key::{data_end_key, data_key};
 use rutile_proto::raft_serverpb::RaftApplyState;
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
-use super::scheduler::{Scheduler, TimestampSource};
+use super::{Scheduler, TimestampSource};
 use crate::config::EngineConfig;
 use crate::engine::{Cf, Engine, WriteBatch};
 use crate::mvcc::version_cache::VersionCache;
