@@ -93,9 +93,9 @@ $(PREVIOUS_BIN):
 
 soak: export RUTILE_PREVIOUS_BIN ?= $(PREVIOUS_BIN)
 soak: setup-bench build $(if $(RUTILE_PREVIOUS_BIN),,$(PREVIOUS_BIN)) ## Run the randomized tests for hours. docs/testing.md lists the options.
-	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 cargo test --release --locked --workspace --lib -- sim::tests --nocapture
-	SIM_SEEDS=1-$${SIMULATIONS:-2000} cargo test --release --locked --workspace --lib -- sim::txn::tests::histories --nocapture
-	cargo test --release --locked --workspace --lib -- sim::txn::enumeration::all_schedules --ignored --nocapture
+	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 scripts/test.sh -p rutile-kv-sim --lib -- raft_tests:: --nocapture
+	SIM_SEEDS=1-$${SIMULATIONS:-2000} scripts/test.sh -p rutile-kv-sim --lib -- txn::tests::histories --nocapture
+	scripts/test.sh -p rutile-kv-sim --lib -- txn::enumeration::all_schedules --ignored --nocapture
 	$(MAKE) valgrind
 	SCALE_REGIONS=1000000 cargo test --release --locked --workspace --test integration -- scale:: --nocapture
 	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test system -- transactions::crash:: sql::vector_index:: --nocapture

@@ -32,9 +32,9 @@ run_unit_tests() {
 check_file() {
   case $1 in
     # RocksDB calls this module for every encrypted file.
-    kv/src/engine/encryption.rs) run_tests -p rutile-kv --lib tests::encrypted_files_ ;;
+    kv/engine/src/encryption.rs) run_tests -p rutile-kv-engine --lib tests::encrypted_files_ ;;
     # This is the allocator of all tests in its executable. The module's own test is too large for valgrind.
-    kv/tests/integration/many_regions.rs) run_tests -p rutile-kv --test integration reads_return_written_values ;;
+    kv/server/tests/integration/many_regions.rs) run_tests -p rutile-kv-server --test integration reads_return_written_values ;;
     # Its one declaration is compiled only into the instrumented build. The exemption covers no further code.
     rutile/src/main.rs) [ "$(grep -cE "$unsafe_code" "$1")" = 1 ] ;;
     *) run_unit_tests "$1" ;;

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use rutile_encryption::{DirectoryState, KeySource, MasterKey};
-use rutile_kv::server::encryption as store;
+use rutile_kv_server::encryption as store;
 
 use crate::cli::EncryptArgs;
 use crate::error::{Error, Result};
@@ -51,7 +51,7 @@ impl Servers {
     }
 }
 
-fn store_error(error: rutile_kv::engine::Error) -> Error {
+fn store_error(error: rutile_kv_engine::Error) -> Error {
     Error::Config(error.to_string())
 }
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use rutile_kv::pd_client::{Error, PdClient, Result};
+use rutile_kv_raftstore::pd_client::{Error, PdClient, Result};
 use rutile_pd::PdService;
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
-use rutile_proto::pdpb::ErrorType;
-use rutile_proto::{metapb, pdpb};
+use rutile_proto::metapb;
+use rutile_proto::pdpb::{self, ErrorType};
 use tokio::sync::mpsc;
 use tonic::Status;
 

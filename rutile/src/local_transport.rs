@@ -13,14 +13,14 @@ use futures::{FutureExt, StreamExt};
 use rutile_client::{
     FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
 };
-use rutile_kv::engine::blocking_reads::{detect_plain, detect_polls};
-use rutile_kv::server::service::Service;
+use rutile_kv_engine::blocking_reads::{detect_plain, detect_polls};
+use rutile_kv_server::service::Service;
 use rutile_pd::PdService;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
-use rutile_proto::kvrpcpb::{CommandPri, GetRequest, GetResponse};
+use rutile_proto::kvrpcpb::{self, CommandPri, GetRequest, GetResponse};
 use rutile_proto::liveness::STALL_SUSPECTED;
-use rutile_proto::{coprocessor, kvrpcpb, pdpb};
+use rutile_proto::{coprocessor, pdpb};
 
 type StoreCall<'a> = BoxFuture<'a, Result<StoreResponse, TransportError>>;
 

@@ -12,7 +12,7 @@ use rutile_base::signals::StopMode;
 use rutile_base::supervisor;
 use rutile_client::Client;
 use rutile_cluster::peers::Peers;
-use rutile_kv::server::node::{Failure, StoreNode};
+use rutile_kv_server::node::{Failure, StoreNode};
 use rutile_server::status::ExtraMetrics;
 use rutile_server::status_port::StatusPort;
 use tokio::net::TcpListener;
@@ -88,7 +88,7 @@ impl SqlServer {
 /// Returns the metrics that the status port adds in a process that also runs PD and stores.
 pub fn store_and_pd_metrics(pd: &rutile_pd::Server) -> ExtraMetrics {
     let service = pd.service();
-    Arc::new(move || rutile_kv::metrics::render() + &rutile_pd::server::render_metrics(&service))
+    Arc::new(move || rutile_kv_server::metrics::render() + &rutile_pd::server::render_metrics(&service))
 }
 
 /// The addresses that a playground listens on.
@@ -257,7 +257,7 @@ async fn start_stores(
 ) -> Result<Vec<StoreNode>> {
     let mut stores = Vec::with_capacity(ports.len());
     for (i, port) in ports.into_iter().enumerate() {
-        let kv_config = rutile_kv::Config {
+        let kv_config = rutile_kv_server::Config {
             data_dir: store_dir(data_dir, i + 1),
             addr: port.local_addr()?.to_string(),
             advertise_addr: dial_address(port.local_addr()?).to_string(),
@@ -281,9 +281,9 @@ fn local_client(pd: &rutile_pd::Server, stores: &[StoreNode]) -> Result<Client> 
 }
 
 /// Converts a store's startup error to a user-facing error.
-pub fn store_error(error: &rutile_kv::server::Error) -> Error {
+pub fn store_error(error: &rutile_kv_server::Error) -> Error {
     match error {
-        rutile_kv::server::Error::Engine(rutile_kv::engine::Error::Locked { dir }) => {
+        rutile_kv_server::Error::Engine(rutile_kv_engine::Error::Locked { dir }) => {
             data_dir_error(dir, "another rutile process is using it")
         }
         other => Error::Kv(other.to_string()),

@@ -4,9 +4,10 @@
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
+use rutile_base::signals::StopSignals;
 use rutile_client::Client;
-use rutile_kv::pd_client::{GrpcPdClient, PdClient};
-use rutile_kv::server::node::{Failure, StoreNode};
+use rutile_kv_raftstore::pd_client::{GrpcPdClient, PdClient};
+use rutile_kv_server::node::{Failure, StoreNode};
 use rutile_proto::ids::Timestamp;
 
 use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
@@ -18,7 +19,6 @@ use crate::playground::{
 use crate::ports::{self, Port, join_host_port};
 use crate::status_port::StatusListeners;
 use crate::{encrypt, logging, release, security, waiting};
-use rutile_base::signals::StopSignals;
 
 /// Runs `rutile [playground]`.
 ///

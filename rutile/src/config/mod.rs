@@ -47,7 +47,7 @@ pub struct PlaygroundConfig {
     /// PD configuration. The playground sets its addresses and directory.
     pub pd: rutile_pd::Config,
     /// Configuration of every store. The playground sets the addresses and directories.
-    pub kv: rutile_kv::Config,
+    pub kv: rutile_kv_server::Config,
     /// SQL server configuration. The playground sets its addresses.
     pub sql: rutile_engine::config::Config,
 }
@@ -67,7 +67,7 @@ impl Default for PlaygroundConfig {
             ephemeral: false,
             log_level: "warn".into(),
             pd: rutile_pd::Config::default(),
-            kv: rutile_kv::Config::default(),
+            kv: rutile_kv_server::Config(),
             sql: rutile_engine::config::Config::default(),
         }
     }
@@ -164,7 +164,7 @@ pub struct NodeConfig {
     /// PD configuration. The node sets its name, addresses and directory.
     pub pd: rutile_pd::Config,
     /// Store configuration. The node sets its addresses and directory.
-    pub kv: rutile_kv::Config,
+    pub kv: rutile_kv_server::Config,
     /// SQL server configuration. The node sets its addresses.
     pub sql: rutile_engine::config::Config,
 }
@@ -234,7 +234,7 @@ impl NodeConfig {
 
 /// Adds labels of the form `key=value` to a store's configuration. An empty value, such as that of an unset
 /// variable, adds nothing.
-fn set_labels(config: &mut rutile_kv::Config, labels: &[String]) -> Result<()> {
+fn set_labels(config: &mut rutile_kv_server::Config, labels: &[String]) -> Result<()> {
     for label in labels {
         let Some((key, value)) = label.split_once('=') else {
             return Err(Error::Config(format!("--labels must have the form key=value, not \"{label}\"")));
@@ -269,8 +269,8 @@ pub fn load_pd(args: &PdArgs) -> Result<rutile_pd::Config> {
 /// # Errors
 ///
 /// Fails with `Config` if the file cannot be read or parsed, or a value is invalid.
-pub fn load_kv(args: &KvArgs) -> Result<rutile_kv::Config> {
-    let mut config: rutile_kv::Config = read(args.common.config.as_deref(), "kv")?;
+pub fn load_kv(args: &KvArgs) -> Result<rutile_kv_server::Config> {
+    let mut config: rutile_kv_server::Config = read(args.common.config.as_deref(), "kv")?;
     set(&mut config.data_dir, &args.data_dir);
     set(&mut config.addr, &args.addr);
     set(&mut config.advertise_addr, &args.advertise_addr);

@@ -116,7 +116,7 @@ mod tests {
             "[raft]\nsimulated-delay = '2ms'\nlog-writer = false\n[raft.optimizations]\nbatching = false";
         let mut file: Table = text.parse().unwrap();
         assert_eq!(remove(&mut file, "kv"), ["kv.raft.optimizations", "kv.raft.simulated-delay"]);
-        let config: rutile_kv::Config = file.try_into().unwrap();
+        let config: rutile_kv_server::Config = file.try_into().unwrap();
         assert!(!config.raft.log_writer);
     }
 }

@@ -138,7 +138,7 @@ mod tests {
         let text = "memory-limit = '2GiB'\nspill-limit = '1GiB'\nspill-dir = '/a'\ndata-dir = '/b'\n";
         std::fs::write(&path, text).unwrap();
         assert_eq!(read::<NodeConfig>(Some(&path), "").unwrap().data_dir, Path::new("/b"));
-        assert_eq!(read::<rutile_kv::Config>(Some(&path), "kv").unwrap().data_dir, Path::new("/b"));
+        assert_eq!(read::<rutile_kv_server::Config>(Some(&path), "kv").unwrap().data_dir, Path::new("/b"));
 
         let mut args = CommonArgs { config: Some(path), ..CommonArgs::default() };
         args.spill_limit = Some(ByteSize::mib(5));

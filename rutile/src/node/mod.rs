@@ -12,11 +12,12 @@ mod pd_client;
 
 use std::sync::Arc;
 
+use rutile_base::signals::{StopMode, StopSignals};
 use rutile_base::supervisor;
 use rutile_client::Client;
 use rutile_client::grpc::GrpcTransport;
-use rutile_kv::server::node::StoreNode;
-use rutile_kv::server::salvage;
+use rutile_kv_server::node::StoreNode;
+use rutile_kv_server::salvage;
 use rutile_pd::{JoinOptions, PdService};
 use rutile_proto::ids::{StoreId, Timestamp};
 use tokio::runtime::Handle;
@@ -34,7 +35,6 @@ use crate::ports::{self, Port, join_host_port};
 use crate::status_port::{self, StatusListeners};
 use crate::waiting::{self, WaitReporter};
 use crate::{encrypt, logging, release, runtime, security};
-use rutile_base::signals::{StopMode, StopSignals};
 
 /// Runs `rutile start`.
 ///
@@ -264,7 +264,7 @@ async fn start_store(
     pd: NodePdClient,
     port: Port,
 ) -> Result<StoreNode> {
-    let store_config = rutile_kv::Config {
+    let store_config = rutile_kv_server::Config {
         data_dir: playground::store_dir(&config.data_dir, 1),
         addr: port.local_addr()?.to_string(),
         advertise_addr: addresses.advertised(config.kv_port),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
-use rutile_kv::pd_client::{Error, GrpcPdClient, PdClient, Result};
+use rutile_kv_raftstore::pd_client::{Error, GrpcPdClient, PdClient, Result};
 use rutile_pd::PdService;
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::{metapb, pdpb};

@@ -16,7 +16,7 @@ mod survivors;
 
 use std::path::Path;
 
-use rutile_kv::server::recover::Loss;
+use rutile_kv_server::recover::Loss;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_catalog::meta;
-use rutile_kv::server::recover::{Loss, Plan, StoreReport};
+use rutile_kv_server::recover::{Loss, Plan, StoreReport};
 use rutile_pd::recover::{ID_MARGIN, MemberReport};
 use rutile_proto::ids::StoreId;
 use rutile_proto::key::{KeyRange, txn_pd_key};
@@ -170,7 +170,7 @@ fn table_names(plan: &Plan, mut names: Vec<(StoreId, CatalogName)>) -> Vec<Table
 
 #[cfg(test)]
 mod tests {
-    use rutile_kv::server::recover::{LogPosition, Replica};
+    use rutile_kv_server::recover::{LogPosition, Replica};
     use rutile_pd::recover::KnownStore;
     use rutile_proto::ids::{PeerId, RegionId, Timestamp};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rutile_kv::server::recover::{Loss, Plan, PlannedRange};
+use rutile_kv_server::recover::{Loss, Plan, PlannedRange};
 use rutile_pd::recover::MemberReport;
 use rutile_proto::codec::prefix_next;
 use rutile_proto::ids::{StoreId, Timestamp};

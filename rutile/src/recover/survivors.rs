@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use rutile_catalog::meta::DEFINITION_PREFIXES;
-use rutile_kv::server::recover::{Plan, StoppedStore};
+use rutile_kv_server::recover::{Plan, StoppedStore};
 use rutile_pd::recover::{MemberReport, StoppedMember, Timeline};
 use tempfile::TempDir;
 
@@ -65,7 +65,7 @@ impl Survivors {
         for dir in kv_dirs {
             let data_dir = survivors.working_dir(&dir, args.dry_run)?;
             let master_key = rutile_base::encryption::master_key().cloned();
-            let config = rutile_kv::Config { data_dir, master_key, ..rutile_kv::Config::default() };
+            let config = rutile_kv_server::Config { data_dir, master_key, ..rutile_kv_server::Config() };
             let store = StoppedStore::open(&config).await.map_err(|error| store_error(&error))?;
             survivors.stores.push(store);
         }

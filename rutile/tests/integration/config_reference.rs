@@ -113,7 +113,12 @@ fn configuration_reference_is_up_to_date() -> Result<()> {
     let mut defaults = Value::try_from(PlaygroundConfig::default())?;
     let servers = [
         section("sql", &["sql/engine/src/config.rs"], "Config", &defaults["sql"])?,
-        section("kv", &["kv/src/config.rs"], "Config", &defaults["kv"])?,
+        section(
+            "kv",
+            &["kv/server/src/config.rs", "kv/raftstore/src/config.rs", "kv/engine/src/config.rs"],
+            "Config",
+            &defaults["kv"],
+        )?,
         section("pd", &["pd/src/config.rs", "pd/src/schedule/config.rs"], "Config", &defaults["pd"])?,
     ];
     let mut node_defaults = Value::try_from(NodeConfig::default())?;

@@ -13,7 +13,7 @@ use rutile_proto::tikvpb::tikv_client::TikvClient;
 /// Starts a playground with a GC life time of one second.
 async fn short_gc_playground() -> Playground {
     playground(|config| {
-        config.sql.gc_life_time = rutile_kv::config::ReadableDuration::ms(1000);
+        config.sql.gc_life_time = rutile_base::units::ReadableDuration::ms(1000);
         config.kv.gc.poll_interval = "50ms".parse().unwrap();
     })
     .await

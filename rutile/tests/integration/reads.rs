@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use crate::support::*;
 use bytes::Bytes;
 use rutile::playground::Playground;
+use rutile_base::units::ReadableDuration;
 use rutile_client::{Client, Error, LockOptions, ReadFrom, ScanOptions, TxnOptions};
-use rutile_kv::config::ReadableDuration;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 use rutile_proto::metapb::PeerRole;
+
+use crate::support::*;
 
 /// Starts a playground with three stores and waits until every region has three replicas.
 async fn three_stores() -> Playground {

@@ -18,7 +18,11 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/types", "base error proto spatial"),
     ("sql/expr", "base error spatial types"),
     ("sql/operators", "base error expr proto spatial types"),
-    ("kv", "base encryption error expr health net operators proto types"),
+    ("kv/engine", "base encryption net proto"),
+    ("kv/raftstore", "base health kv-engine net proto"),
+    ("kv/txn", "base kv-engine kv-raftstore proto"),
+    ("kv/copr", "base error expr kv-engine kv-raftstore kv-txn operators proto types"),
+    ("kv/server", "base encryption health kv-copr kv-engine kv-raftstore kv-txn net proto"),
     ("kv/client", "base client-error net proto"),
     ("sql/parser", "base error spatial types"),
     ("sql/auth", "base error parser"),
@@ -62,8 +66,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("tools/migrate", "mariadb parser replication schema transfer types"),
     (
         "rutile",
-        "backup base catalog client cluster console encryption engine health import kv migrate net parser \
-         pd proto schema server transfer",
+        "backup base catalog client cluster console encryption engine health import kv-engine \
+         kv-raftstore kv-server migrate net parser pd proto schema server transfer",
     ),
 ];
 
@@ -87,6 +91,13 @@ fn manifest_keys(dir: &str, table: &str) -> Vec<String> {
     let lines = manifest.lines().skip_while(|line| *line != format!("[{table}]")).skip(1);
     let entries = lines.take_while(|line| !line.starts_with('[')).filter(|line| !line.starts_with('#'));
     entries.filter_map(|line| Some(line.split_once(" = ")?.0.to_owned())).collect()
+}
+
+/// Returns the name of the package in a directory.
+fn package_name(dir: &str) -> String {
+    let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("manifest");
+    let name = manifest.lines().find_map(|line| line.strip_prefix("name = ")).expect("a package name");
+    name.trim_matches('"').to_owned()
 }
 
 /// Returns the path segment after each occurrence of `prefix` outside comments, with braces expanded.
@@ -214,7 +225,7 @@ fn front_end_does_not_depend_on_the_kv_client() {
         let keys = manifest_keys(path[path.len() - 1], "dependencies");
         assert!(!keys.iter().any(|key| key == "rutile-client"), "{path:?} leads to the client");
         for (dir, _) in LAYERS {
-            if keys.iter().any(|key| key.strip_prefix("rutile-") == dir.rsplit('/').next()) {
+            if keys.contains(&package_name(dir)) {
                 paths.push([path.as_slice(), &[*dir]].concat());
             }
         }

@@ -1,0 +1,74 @@
+//! The `KvGet` command.
+
+use rutile_kv_raftstore::region_error::key_not_in_region;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::{GetRequest, GetResponse};
+
+use crate::cache_fill::MissKind;
+use crate::error::Result;
+use crate::mvcc::ReadOptions;
+use crate::mvcc::key::Key;
+use crate::mvcc::point_getter::{PointGetter, VersionedValue};
+use crate::read::cached::CachedRead;
+use crate::read::replica::ReadScope;
+use crate::scheduler::Scheduler;
+
+impl Scheduler {
+    /// Reads one key at a timestamp. Unlike on TiKV, a read of the latest version does not pass a primary lock.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `KeyIsLocked` or `BelowSafePoint`, or on a region or storage error.
+    pub async fn get(&self, req: &GetRequest) -> Result<GetResponse> {
+        let ctx = req.context.clone().unwrap_or_default();
+        let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
+        let key = Key::from_raw(&req.key);
+        if ctx.report_locks {
+            self.report_locks(&ctx, options.ts, std::slice::from_ref(&key)).await?;
+        }
+        let scope = || ReadScope::Keys(std::slice::from_ref(&key));
+        let mut cached = self.begin_cached_read(&ctx, &options, scope()).await?;
+        let cache_hit = cached.as_mut().and_then(|cached_entry| {
+            cached_entry.try_read(key.encoded(), |cache, flow| {
+                let version = cache.get(key.encoded(), options.ts)?;
+                flow.add(1, size(&key, version.as_ref()) as u64);
+                Ok(version)
+            })
+        });
+        if let Some(version) = cache_hit {
+            self.check_safe_point(options.ts)?;
+            return Ok(response(version, req));
+        }
+        let loader = cached.as_ref().and_then(CachedRead::row_loader);
+        let snapshot = self.read_snapshot(&ctx, &options, scope()).await?;
+        if !snapshot.contains(key.encoded()) {
+            return Err(key_not_in_region(key.raw(), snapshot.region()).into());
+        }
+        self.check_safe_point(options.ts)?;
+        let loaded = match cached.as_ref().zip(loader) {
+            Some((cached, loader)) => {
+                cached.load(&loader, &snapshot, std::slice::from_ref(&key), options.ts)?.pop().flatten()
+            }
+            None => None,
+        };
+        let version = loaded.map_or_else(|| PointGetter::new(&snapshot, &options).get(&key), Ok)?;
+        snapshot.count_read(1, size(&key, version.as_ref()));
+        self.fill_cache(&ctx, cached, MissKind::PointRead);
+        Ok(response(version, req))
+    }
+}
+
+fn size(key: &Key, version: Option<&VersionedValue>) -> usize {
+    key.raw().len() + version.map_or(0, |version| version.value.len())
+}
+
+fn response(version: Option<VersionedValue>, req: &GetRequest) -> GetResponse {
+    match version {
+        Some(version) => GetResponse {
+            value: version.value,
+            commit_ts: if req.need_commit_ts { version.commit_ts.0 } else { 0 },
+            ..GetResponse::default()
+        },
+        None => GetResponse { not_found: true, ..GetResponse::default() },
+    }
+}
