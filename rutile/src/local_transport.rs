@@ -15,6 +15,9 @@ use rutile_client::{
 };
 use rutile_kv_engine::blocking_reads::{detect_plain, detect_polls};
 use rutile_kv_server::service::Service;
+use rutile_kv_txn::feed::event_feed;
+use rutile_kv_txn::read::peek::peek;
+use rutile_kv_txn::read::replica::catch_up;
 use rutile_pd::PdService;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
@@ -141,14 +144,14 @@ impl Transport for LocalTransport {
 
     async fn catch_up(&self, read_index: kvrpcpb::RegionReadIndex) -> bool {
         let Some(service) = self.stores.values().next() else { return false };
-        service.scheduler().catch_up(read_index.region_id(), read_index.index, read_index.term).await.is_ok()
+        catch_up(service.scheduler(), read_index.region_id(), read_index.index, read_index.term).await.is_ok()
     }
 
     fn peek(&self, leader: StoreId, key: &Bytes) -> Option<Bytes> {
         if self.stores.contains_key(&leader) {
             return None;
         }
-        self.stores.values().find_map(|service| detect_plain(|| service.scheduler().peek(key)))
+        self.stores.values().find_map(|service| detect_plain(|| peek(service.scheduler(), key)))
     }
 
     // Not `async`, which would wrap the boxed call in a second box.
@@ -200,7 +203,7 @@ impl Transport for LocalTransport {
         request: kvrpcpb::EventFeedRequest,
     ) -> Result<FeedResponses, TransportError> {
         match self.stores.get(&store) {
-            Some(service) => Ok(service.scheduler().event_feed(request, false).map(Ok).boxed()),
+            Some(service) => Ok(event_feed(service.scheduler(), request, false).map(Ok).boxed()),
             None => self.remote_store(store)?.event_feed(store, request).await,
         }
     }

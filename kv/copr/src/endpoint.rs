@@ -12,7 +12,7 @@ use rutile_kv_raftstore::RegionSnapshot;
 use rutile_kv_raftstore::region_error::key_not_in_region;
 use rutile_kv_txn::Scheduler;
 use rutile_kv_txn::mvcc::ReadOptions;
-use rutile_kv_txn::read::replica::ReadScope;
+use rutile_kv_txn::read::replica::{ReadScope, read_snapshot};
 use rutile_kv_txn::scheduler::blocking::{account, long_group};
 use rutile_operators::store_plan::{StoreStep, wire};
 use rutile_proto::ids::Timestamp;
@@ -112,8 +112,8 @@ impl Endpoint {
         let options = ReadOptions::from_context(&ctx, Timestamp(request.start_ts));
         let (lowest, highest) = bounds(&ranges);
         let scope = ReadScope::Range(&lowest, &highest);
-        let snapshot = self.scheduler.read_snapshot(&ctx, &options, scope).await?;
-        self.scheduler.check_safe_point(options.ts)?;
+        let snapshot = read_snapshot(&self.scheduler, &ctx, &options, scope).await?;
+        self.scheduler.timestamps().check_safe_point(options.ts)?;
         check_ranges(&ranges, &snapshot)?;
         let version = if request.is_cache_enabled {
             snapshot.applied_index().map_err(rutile_kv_txn::Error::from)?

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use rutile_expr::{EvalContext, Expr, registry};
-use rutile_kv_txn::Scheduler;
 use rutile_kv_txn::scheduler::test_kv::{TestKv, test_scheduler};
+use rutile_kv_txn::{Scheduler, commands};
 use rutile_operators::agg::AggregateCall;
 use rutile_operators::store_plan::{StorePlan, StoreStep, wire};
 use rutile_proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteRequest};
@@ -113,7 +113,7 @@ impl Store {
             lock_ttl: 10_000,
             ..PrewriteRequest::default()
         };
-        assert_eq!(self.txns.prewrite(request).await.unwrap().errors, []);
+        assert_eq!(commands::prewrite(&self.txns, request).await.unwrap().errors, []);
     }
 
     async fn write(&self, start_ts: u64, commit_ts: u64, rows: &[(i64, Bytes)]) {
@@ -129,7 +129,7 @@ impl Store {
             commit_version: commit_ts,
             ..CommitRequest::default()
         };
-        assert_eq!(self.txns.commit(&commit).await.unwrap().error, None);
+        assert_eq!(commands::commit(&self.txns, &commit).await.unwrap().error, None);
     }
 
     /// Returns an endpoint over the same data without a column cache.

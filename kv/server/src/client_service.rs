@@ -14,8 +14,8 @@
 
 use bytes::Bytes;
 use rutile_kv_engine::Cf;
-use rutile_kv_txn::Error;
 use rutile_kv_txn::raw::{self, RawApi};
+use rutile_kv_txn::{Error, commands};
 use rutile_proto::coprocessor;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::*;
@@ -162,7 +162,7 @@ fn scan_parts(
 impl ClientService<'_> {
     async fn check_timestamps(&self, timestamps: &[u64]) -> Result<(), Error> {
         for ts in timestamps {
-            self.0.scheduler().check_issued(Timestamp(*ts)).await?;
+            self.0.scheduler().timestamps().check_issued(Timestamp(*ts)).await?;
         }
         Ok(())
     }
@@ -254,7 +254,7 @@ impl ClientService<'_> {
         req: PessimisticRollbackRequest,
     ) -> PessimisticRollbackResponse {
         require!(check_keys(&TXN_KEYS, &req.keys));
-        let result = self.0.scheduler().pessimistic_rollback_where(&req, is_unreserved).await;
+        let result = commands::pessimistic_rollback_where(self.0.scheduler(), &req, is_unreserved).await;
         result.unwrap_or_else(ErrorResponse::from_error)
     }
 
@@ -319,7 +319,7 @@ impl ClientService<'_> {
         let start_timestamps: Vec<u64> =
             req.txn_infos.iter().map(|info| info.txn).chain([req.start_version]).collect();
         require!(self.check_timestamps(&start_timestamps).await);
-        let result = self.0.scheduler().resolve_lock_where(&req, is_unreserved).await;
+        let result = commands::resolve_lock_where(self.0.scheduler(), &req, is_unreserved).await;
         result.unwrap_or_else(ErrorResponse::from_error)
     }
 

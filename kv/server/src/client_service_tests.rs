@@ -255,7 +255,9 @@ async fn timestamps_that_pd_has_not_issued_do_not_raise_max_ts() {
     let service = store().await;
     let client = ClientService(&service);
     // This is within the tolerance for cluster nodes.
-    let future = Timestamp::compose(service.scheduler().timestamp().await.unwrap().physical_ms() + 20, 0).0;
+    let future =
+        Timestamp::compose(service.scheduler().timestamps().allocate().await.unwrap().physical_ms() + 20, 0)
+            .0;
     assert_refused! { client, "in the future":
         kv_get(GetRequest { version: future });
         kv_batch_get(BatchGetRequest { version: future });

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
 use rutile_kv_engine::blocking_reads::detect_polls;
+use rutile_kv_txn::feed::event_feed;
 use rutile_net::{AccessPolicy, CertRole, ClientAuth};
 use rutile_proto::import_sstpb::import_sst_server::ImportSstServer;
 use rutile_proto::kvrpcpb::*;
@@ -152,7 +153,7 @@ macro_rules! unary {
                 for subscription in &request.subscriptions {
                     check_cluster(&self.service, subscription.context.as_ref())?;
                 }
-                Ok(Response::new(Box::pin(self.service.scheduler().event_feed(request, is_client).map(Ok))))
+                Ok(Response::new(Box::pin(event_feed(self.service.scheduler(), request, is_client).map(Ok))))
             }
 
             type BatchCommandsStream = Pin<Box<dyn Stream<Item = Result<BatchCommandsResponse, Status>> + Send>>;

@@ -37,6 +37,7 @@ use rutile_kv_raftstore::pacer::Pacer;
 use rutile_kv_raftstore::pd_client::{self, PdClient};
 use rutile_kv_raftstore::store::bootstrap;
 use rutile_kv_raftstore::{RaftKv, RaftStore, StoreOptions};
+use rutile_kv_txn::feed::bound_file_timestamps;
 use rutile_kv_txn::gc::{GcWorker, gc_rule_for};
 use rutile_kv_txn::import::Importer;
 use rutile_net::{AccessPolicy, Vitals};
@@ -227,7 +228,7 @@ impl StoreNode {
                 Service::new(Arc::clone(&raft) as Arc<dyn RaftKv>, Arc::clone(&pd), ident.cluster_id);
             let scheduler = service.scheduler().clone();
             // This sets the clock of raw TTLs. The threads are running, so the start cannot begin again.
-            while let Err(error) = scheduler.timestamp().await {
+            while let Err(error) = scheduler.timestamps().allocate().await {
                 wait_if_unavailable(error).await?;
             }
             scheduler.version_caches().set_bytes_max(config.version_cache_size.bytes() as usize);
@@ -239,7 +240,7 @@ impl StoreNode {
                 .map_err(|e| rutile_kv_engine::Error::io(&config.data_dir, &e))?;
             let service =
                 service.with_coprocessor(Arc::new(endpoint)).with_importer(Importer::new(Arc::clone(&raft)));
-            scheduler.raise_safe_point(safe_point);
+            scheduler.timestamps().raise_safe_point(safe_point);
             let stop = watch::channel(false).0;
             scheduler.set_store_rpc(Arc::new(StoreClient::new(Arc::clone(&pd))));
             let (deadlocks, mut tasks) = deadlock::start(
@@ -251,15 +252,15 @@ impl StoreNode {
             let interval = config.resolved_ts.advance_interval.0;
             tasks.push(supervisor::spawn(
                 "resolved-ts",
-                scheduler.clone().advance_resolved_ts(interval, stop.subscribe()),
+                scheduler.resolver().clone().run(interval, stop.subscribe()),
             ));
             tasks.push(supervisor::spawn(
                 "file-timestamps",
-                scheduler.clone().bound_file_timestamps(engine.clone(), stop.subscribe()),
+                bound_file_timestamps(scheduler.clone(), engine.clone(), stop.subscribe()),
             ));
             tasks.push(supervisor::spawn(
                 "range-lock-sweeps",
-                scheduler.clone().run_range_lock_sweeps(stop.subscribe()),
+                scheduler.range_locks().clone().run_sweeps(stop.subscribe()),
             ));
             tasks.push(supervisor::spawn(
                 "log-generation",

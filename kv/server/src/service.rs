@@ -15,7 +15,8 @@ use rutile_kv_raftstore::RaftKv;
 use rutile_kv_raftstore::pd_client::PdClient;
 use rutile_kv_txn::import::Importer;
 use rutile_kv_txn::raw::{self, RawStore};
-use rutile_kv_txn::{PdTimestamps, Scheduler, TimestampSource};
+use rutile_kv_txn::read::replica::{batch_read_index, read_index};
+use rutile_kv_txn::{PdTimestamps, Scheduler, TimestampSource, commands};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::import_sstpb::{
     self, IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse,
@@ -52,7 +53,7 @@ macro_rules! transactional {
         pub fn $name(&self, req: $request) -> BoxFuture<'_, $response> {
             Box::pin(async move {
                 $(self.sample(KeyAccess::Read, [&req.$key]);)?
-                match self.0.scheduler.$verb(&req).await {
+                match commands::$verb(&self.0.scheduler, &req).await {
                     Ok(response) => response,
                     Err(e) => match e.split() {
                         Ok(error) => $response { error: Some(error.into()), ..Default::default() },
@@ -108,7 +109,7 @@ impl Service {
         let mut inner =
             Arc::unwrap_or_clone(Self::with_timestamps(raft, Arc::new(PdTimestamps(pd)), cluster_id).0);
         let scheduler = inner.scheduler.clone();
-        inner.raw = inner.raw.with_clock(Arc::new(move || scheduler.pd_now_ms() / 1000));
+        inner.raw = inner.raw.with_clock(Arc::new(move || scheduler.timestamps().pd_now_ms() / 1000));
         Service(Arc::new(inner))
     }
 
@@ -221,7 +222,7 @@ impl Service {
     pub fn kv_batch_get(&self, req: BatchGetRequest) -> BoxFuture<'_, BatchGetResponse> {
         Box::pin(async move {
             self.sample(KeyAccess::Read, &req.keys);
-            match self.0.scheduler.batch_get(&req, row_keys).await {
+            match commands::batch_get(&self.0.scheduler, &req, row_keys).await {
                 Ok(response) => response,
                 Err(e) => match e.split() {
                     Err(error) => BatchGetResponse { region_error: Some(error), ..Default::default() },
@@ -238,7 +239,7 @@ impl Service {
     pub fn kv_scan(&self, req: ScanRequest) -> BoxFuture<'_, ScanResponse> {
         Box::pin(async move {
             self.sample(KeyAccess::Read, [&req.start_key]);
-            match self.0.scheduler.scan(&req, row_keys).await {
+            match commands::scan(&self.0.scheduler, &req, row_keys).await {
                 Ok(response) => response,
                 Err(e) => match e.split() {
                     Err(error) => ScanResponse { region_error: Some(error), ..Default::default() },
@@ -255,7 +256,7 @@ impl Service {
     pub fn kv_prewrite(&self, req: PrewriteRequest) -> BoxFuture<'_, PrewriteResponse> {
         Box::pin(async move {
             self.sample(KeyAccess::Write, req.mutations.iter().map(|mutation| &mutation.key));
-            match self.0.scheduler.prewrite(req).await {
+            match commands::prewrite(&self.0.scheduler, req).await {
                 Ok(response) => response,
                 Err(e) => with_errors!(PrewriteResponse, e),
             }
@@ -270,7 +271,7 @@ impl Service {
                 None if req.key_only => {}
                 None => self.sample(KeyAccess::Read, req.keys.iter().map(|key| &key.key)),
             }
-            match self.0.scheduler.lock_read(&req).await {
+            match commands::lock_read(&self.0.scheduler, &req).await {
                 Ok(response) => response,
                 Err(e) => match e.split() {
                     Ok(error) => LockReadResponse { error: Some(error), ..Default::default() },
@@ -283,7 +284,7 @@ impl Service {
     /// Acquires pessimistic locks.
     pub fn kv_pessimistic_lock(&self, req: PessimisticLockRequest) -> BoxFuture<'_, PessimisticLockResponse> {
         Box::pin(async move {
-            match self.0.scheduler.pessimistic_lock(req).await {
+            match commands::pessimistic_lock(&self.0.scheduler, req).await {
                 Ok(response) => response,
                 Err(e) => with_errors!(PessimisticLockResponse, e),
             }
@@ -295,7 +296,7 @@ impl Service {
         &self,
         req: PessimisticRollbackRequest,
     ) -> PessimisticRollbackResponse {
-        match self.0.scheduler.pessimistic_rollback(&req).await {
+        match commands::pessimistic_rollback(&self.0.scheduler, &req).await {
             Ok(response) => response,
             Err(e) => with_errors!(PessimisticRollbackResponse, e),
         }
@@ -303,7 +304,7 @@ impl Service {
 
     /// Removes all versions and locks of a range within a region.
     pub async fn kv_delete_range(&self, req: DeleteRangeRequest) -> DeleteRangeResponse {
-        match self.0.scheduler.delete_range(&req).await {
+        match commands::delete_range(&self.0.scheduler, &req).await {
             Ok(response) => response,
             Err(e) => match error_message(e) {
                 Ok(error) => DeleteRangeResponse { error, ..Default::default() },
@@ -314,7 +315,7 @@ impl Service {
 
     /// Returns all MVCC records of one key.
     pub async fn mvcc_get_by_key(&self, req: MvccGetByKeyRequest) -> MvccGetByKeyResponse {
-        match self.0.scheduler.mvcc_get_by_key(&req).await {
+        match commands::mvcc_get_by_key(&self.0.scheduler, &req).await {
             Ok(response) => response,
             Err(e) => match error_message(e) {
                 Ok(error) => MvccGetByKeyResponse { error, ..Default::default() },
@@ -422,7 +423,7 @@ impl Service {
         // Below the safe point, GC may already have removed deletions that are newer than these pairs.
         let earliest = req.ssts.iter().map(|file| file.commit_ts).filter(|ts| *ts > 0).min();
         if let Some(ts) = earliest
-            && let Err(error) = self.0.scheduler.check_safe_point(Timestamp(ts))
+            && let Err(error) = self.0.scheduler.timestamps().check_safe_point(Timestamp(ts))
         {
             let refusal = error.to_string();
             let error = Some(errorpb::Error { message: refusal.clone(), ..Default::default() });
@@ -446,12 +447,12 @@ impl Service {
 
     /// Returns the timestamp up to which all regions in a range can serve stale reads.
     pub async fn get_store_safe_ts(&self, req: StoreSafeTsRequest) -> StoreSafeTsResponse {
-        StoreSafeTsResponse { safe_ts: self.0.scheduler.store_safe_ts(&req) }
+        StoreSafeTsResponse { safe_ts: self.0.scheduler.resolver().store_safe_ts(&req) }
     }
 
     /// Returns the read index that a follower must apply before serving a read.
     pub async fn read_index(&self, req: ReadIndexRequest) -> ReadIndexResponse {
-        match self.0.scheduler.read_index(&req).await {
+        match read_index(&self.0.scheduler, &req).await {
             Ok(response) => response,
             Err(e) => match e.split() {
                 Err(error) => ReadIndexResponse { region_error: Some(error), ..Default::default() },
@@ -465,12 +466,12 @@ impl Service {
 
     /// Returns the read indexes with which any replica can serve the reads of a snapshot.
     pub async fn batch_read_index(&self, req: BatchReadIndexRequest) -> BatchReadIndexResponse {
-        self.0.scheduler.batch_read_index(&req).await
+        batch_read_index(&self.0.scheduler, &req).await
     }
 
     /// Confirms the leaders of regions and receives their resolved timestamps.
     pub async fn check_leader(&self, req: CheckLeaderRequest) -> CheckLeaderResponse {
-        self.0.scheduler.check_leader(&req)
+        self.0.scheduler.resolver().check_leader(&req)
     }
 
     /// Returns the keys sampled since the last call.

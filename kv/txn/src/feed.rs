@@ -57,78 +57,76 @@ const FILE_BOUND_INTERVAL: Duration = Duration::from_secs(5);
 /// Amount by which a commit timestamp that a store has derived may be ahead of PD.
 const FILE_BOUND_MARGIN_MS: u64 = 1000;
 
-impl Scheduler {
-    /// Streams the changes of the requested ranges until every subscription has ended with an error, the store stops or
-    /// the stream is dropped. With `hides_reserved`, the keys of the SQL layer are left out.
-    #[must_use]
-    pub fn event_feed(
-        &self,
-        request: EventFeedRequest,
-        hides_reserved: bool,
-    ) -> BoxStream<'static, EventFeedResponse> {
-        let (sender, receiver) = mpsc::channel(2);
-        let feed = Feed {
-            scheduler: self.clone(),
-            selection: ChangeSelection {
-                old_values: request.old_values,
-                only_start_ts: request.only_start_ts.map(Timestamp),
-                until: request.until.map(Timestamp),
-                omit_row_values: request.omit_row_values,
-            },
-            hides_reserved,
-            sender: sender.clone(),
-            response: EventFeedResponse::default(),
-            response_bytes: 0,
-            parked: BTreeMap::new(),
-            woken: self.resolved_ts().listen_for_wakes(),
-            quiet_sent: Arc::default(),
-            quiet_advanced_at: Instant::now(),
-        };
-        let mut rounds = self.resolved_ts().rounds();
-        tokio::spawn(async move {
-            let served = feed.serve(request, rounds.clone());
-            tokio::select! {
-                biased;
-                () = sender.closed() => {}
-                _ = rounds.wait_for(|is_stopped| *is_stopped) => {}
-                () = served => {}
-            }
-        });
-        let next = |(mut receiver, raft): (mpsc::Receiver<EventFeedResponse>, Weak<dyn RaftKv>)| async move {
-            // A stalled store cannot learn that it has been replaced. Its silence makes the client look elsewhere.
-            while raft.upgrade().is_some_and(|raft| raft.is_stalled()) {
-                tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-            }
-            let response = timeout(HEARTBEAT_INTERVAL, receiver.recv()).await;
-            Some((response.unwrap_or_else(|_| Some(EventFeedResponse::default()))?, (receiver, raft)))
-        };
-        // The reference is weak, so that a leftover stream does not keep a stopped store's files open.
-        futures::stream::unfold((receiver, Arc::downgrade(self.raft())), next).boxed()
-    }
-
-    /// Gives the engine's new SST files a timestamp bound until stopped, so that incremental scans and the
-    /// checks for late requests can skip them.
-    pub async fn bound_file_timestamps(self, engine: Engine, mut stop: watch::Receiver<bool>) {
-        let mut bounded = None;
-        loop {
-            let step = async {
-                tokio::time::sleep(FILE_BOUND_INTERVAL).await;
-                let listed = engine.clone();
-                let files = run_blocking(CommandPri::Normal, move || listed.file_set()).await.ok()?.ok()?;
-                if bounded != Some(files) {
-                    let now = self.timestamp().await.ok()?;
-                    let ts = Timestamp::compose(now.physical_ms() + FILE_BOUND_MARGIN_MS, 0);
-                    let engine = engine.clone();
-                    let bound = move || -> rutile_kv_engine::Result<()> { engine.bound_files(files, ts) };
-                    run_blocking(CommandPri::Normal, bound).await.ok()?.ok()?;
-                }
-                Some(files)
-            };
-            bounded = tokio::select! {
-                _ = stop.wait_for(|stop| *stop) => return,
-                files = step => files,
-            };
+/// Streams the changes of the requested ranges until every subscription has ended with an error, the store stops or
+/// the stream is dropped. With `hides_reserved`, the keys of the SQL layer are left out.
+#[must_use]
+pub fn event_feed(
+    scheduler: &Scheduler,
+    request: EventFeedRequest,
+    hides_reserved: bool,
+) -> BoxStream<'static, EventFeedResponse> {
+    let (sender, receiver) = mpsc::channel(2);
+    let feed = Feed {
+        scheduler: scheduler.clone(),
+        selection: ChangeSelection {
+            old_values: request.old_values,
+            only_start_ts: request.only_start_ts.map(Timestamp),
+            until: request.until.map(Timestamp),
+            omit_row_values: request.omit_row_values,
+        },
+        hides_reserved,
+        sender: sender.clone(),
+        response: EventFeedResponse::default(),
+        response_bytes: 0,
+        parked: BTreeMap::new(),
+        woken: scheduler.resolved_ts().listen_for_wakes(),
+        quiet_sent: Arc::default(),
+        quiet_advanced_at: Instant::now(),
+    };
+    let mut rounds = scheduler.resolved_ts().rounds();
+    tokio::spawn(async move {
+        let served = feed.serve(request, rounds.clone());
+        tokio::select! {
+            biased;
+            () = sender.closed() => {}
+            _ = rounds.wait_for(|is_stopped| *is_stopped) => {}
+            () = served => {}
         }
+    });
+    let next = |(mut receiver, raft): (mpsc::Receiver<EventFeedResponse>, Weak<dyn RaftKv>)| async move {
+        // A stalled store cannot learn that it has been replaced. Its silence makes the client look elsewhere.
+        while raft.upgrade().is_some_and(|raft| raft.is_stalled()) {
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+        }
+        let response = timeout(HEARTBEAT_INTERVAL, receiver.recv()).await;
+        Some((response.unwrap_or_else(|_| Some(EventFeedResponse::default()))?, (receiver, raft)))
+    };
+    // The reference is weak, so that a leftover stream does not keep a stopped store's files open.
+    futures::stream::unfold((receiver, Arc::downgrade(scheduler.raft())), next).boxed()
+}
+
+/// Gives the engine's new SST files a timestamp bound until stopped, so that incremental scans and the
+/// checks for late requests can skip them.
+pub async fn bound_file_timestamps(scheduler: Scheduler, engine: Engine, mut stop: watch::Receiver<bool>) {
+    let mut bounded = None;
+    loop {
+        let step = async {
+            tokio::time::sleep(FILE_BOUND_INTERVAL).await;
+            let listed = engine.clone();
+            let files = run_blocking(CommandPri::Normal, move || listed.file_set()).await.ok()?.ok()?;
+            if bounded != Some(files) {
+                let now = scheduler.timestamps().allocate().await.ok()?;
+                let ts = Timestamp::compose(now.physical_ms() + FILE_BOUND_MARGIN_MS, 0);
+                let engine = engine.clone();
+                let bound = move || -> rutile_kv_engine::Result<()> { engine.bound_files(files, ts) };
+                run_blocking(CommandPri::Normal, bound).await.ok()?.ok()?;
+            }
+            Some(files)
+        };
+        bounded = tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => return,
+            files = step => files,
+        };
     }
 }
 
@@ -372,12 +370,12 @@ impl Feed {
         loop {
             let snapshot = self.snapshot(subscription)?;
             if versions.as_slice().is_empty() {
-                return self.scheduler.check_safe_point(subscription.sent);
+                return self.scheduler.timestamps().check_safe_point(subscription.sent);
             }
             let read =
                 move || (read_changes(&snapshot, &mut versions, selection, RESPONSE_BYTES_MAX), versions);
             let (changes, rest) = run_blocking(CommandPri::Normal, read).await?;
-            self.scheduler.check_safe_point(subscription.sent)?;
+            self.scheduler.timestamps().check_safe_point(subscription.sent)?;
             let mut changes = changes?;
             changes.retain(|change| self.is_visible(&change.key));
             self.send(SubscriptionEvent { id: subscription.id, changes, ..Default::default() }).await;

@@ -29,7 +29,7 @@ use rutile_proto::kvrpcpb::{self, CommandPri};
 use rutile_proto::metapb;
 use tokio::sync::watch;
 
-use super::actions::gc::collect_garbage;
+use super::actions;
 use super::error::Result;
 use super::scheduler::Scheduler;
 use super::scheduler::blocking::run_blocking;
@@ -128,13 +128,13 @@ impl GcWorker {
         loop {
             tokio::time::sleep(self.interval).await;
             match self.pd.gc_safe_point().await {
-                Ok(safe_point) => self.scheduler.raise_safe_point(safe_point),
+                Ok(safe_point) => self.scheduler.timestamps().raise_safe_point(safe_point),
                 Err(error) => {
                     tracing::debug!(%error, "the GC safe point is unknown");
                     continue;
                 }
             }
-            recent.push_back(self.scheduler.safe_point());
+            recent.push_back(self.scheduler.timestamps().safe_point());
             if recent.len() > SAFE_POINT_DELAY_POLLS
                 && let Some(safe_point) = recent.pop_front().filter(|ts| !ts.is_zero())
             {
@@ -207,7 +207,7 @@ impl GcWorker {
             progress = advanced;
             // The search has left nothing in the block cache.
             while !keys.is_empty()
-                && detect_polls(Box::pin(self.scheduler.collect_garbage(&ctx, &keys, safe_point))).await?
+                && detect_polls(Box::pin(collect_garbage(&self.scheduler, &ctx, &keys, safe_point))).await?
             {
             }
             if progress.resume_key.is_none() || progress.records >= recorded + checkpoint_records() {
@@ -275,26 +275,25 @@ pub(crate) fn find_garbage(snapshot: &RegionSnapshot, sweep: &mut GcProgress) ->
     Ok((keys, read_bytes))
 }
 
-impl Scheduler {
-    /// Removes the garbage of `keys` in one region. Returns whether any remains.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a region error or if storage cannot be read.
-    pub async fn collect_garbage(
-        &self,
-        ctx: &kvrpcpb::Context,
-        keys: &[Key],
-        safe_point: Timestamp,
-    ) -> Result<bool> {
-        assert!(safe_point <= self.safe_point(), "reads at {safe_point} are still served");
-        self.run(ctx, keys, |txn, reader| {
+/// Removes the garbage of `keys` in one region. Returns whether any remains.
+///
+/// # Errors
+///
+/// Fails on a region error or if storage cannot be read.
+pub async fn collect_garbage(
+    scheduler: &Scheduler,
+    ctx: &kvrpcpb::Context,
+    keys: &[Key],
+    safe_point: Timestamp,
+) -> Result<bool> {
+    assert!(safe_point <= scheduler.timestamps().safe_point(), "reads at {safe_point} are still served");
+    scheduler
+        .run(ctx, keys, |txn, reader| {
             let mut has_more = false;
             for key in keys {
-                has_more |= collect_garbage(txn, reader, key, safe_point, MODIFIES_MAX)?;
+                has_more |= actions::gc::collect_garbage(txn, reader, key, safe_point, MODIFIES_MAX)?;
             }
             Ok(has_more)
         })
         .await
-    }
 }

@@ -17,7 +17,7 @@ pub mod actions;
 pub mod cache_fill;
 pub mod commands;
 pub mod error;
-mod feed;
+pub mod feed;
 pub mod gc;
 pub mod import;
 pub mod lock_manager;
@@ -26,9 +26,11 @@ pub mod mvcc;
 pub mod raw;
 pub mod read;
 pub mod scheduler;
+pub mod timestamps;
 
 #[cfg(test)]
 mod tests;
 
 pub use error::{Error, Result};
-pub use scheduler::{PdTimestamps, Scheduler, TimestampSource};
+pub use scheduler::Scheduler;
+pub use timestamps::{PdTimestamps, TimestampSource};

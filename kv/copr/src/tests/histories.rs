@@ -4,6 +4,8 @@ use std::sync::atomic::Ordering;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rutile_kv_txn::commands;
+use rutile_kv_txn::gc::collect_garbage;
 use rutile_kv_txn::mvcc::key::Key;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{BatchRollbackRequest, DeleteRangeRequest};
@@ -148,7 +150,7 @@ impl History {
                 let is_free =
                     |open: &PrewrittenTxn| open.rows.iter().all(|(h, _)| !(start..start + count).contains(h));
                 if self.open.iter().all(is_free) {
-                    self.store.txns.delete_range(&range).await.unwrap();
+                    commands::delete_range(&self.store.txns, &range).await.unwrap();
                 }
             }
             23 if self.open.is_empty() => self.collect_garbage().await,
@@ -166,7 +168,7 @@ impl History {
                 keys,
                 ..BatchRollbackRequest::default()
             };
-            self.store.txns.batch_rollback(&request).await.unwrap();
+            commands::batch_rollback(&self.store.txns, &request).await.unwrap();
         } else {
             let commit_ts = open.commit_ts.unwrap_or(self.now + 1);
             self.now = self.now.max(commit_ts);
@@ -177,10 +179,10 @@ impl History {
     async fn collect_garbage(&mut self) {
         self.safe_point = self.rng.random_range(self.safe_point..=self.now);
         let safe_point = Timestamp(self.safe_point);
-        self.store.txns.raise_safe_point(safe_point);
+        self.store.txns.timestamps().raise_safe_point(safe_point);
         let first = self.rng.random_range(1..self.next);
         let keys: Vec<Key> = (first..first + 500).map(|handle| Key::from_raw(&key(handle))).collect();
-        while self.store.txns.collect_garbage(&Context::default(), &keys, safe_point).await.unwrap() {}
+        while collect_garbage(&self.store.txns, &Context::default(), &keys, safe_point).await.unwrap() {}
     }
 
     /// Generates a scan with random columns, ranges and timestamp.

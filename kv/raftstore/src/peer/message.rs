@@ -47,7 +47,13 @@ pub(crate) fn wrap_message(
 
 impl Peer {
     /// Handles a message from another peer of the region. `disk_level` is the one that it carries.
-    pub(crate) fn step(&mut self, ctx: &StoreContext, from: &metapb::Peer, message: Message, disk_level: DiskLevel) {
+    pub(crate) fn step(
+        &mut self,
+        ctx: &StoreContext,
+        from: &metapb::Peer,
+        message: Message,
+        disk_level: DiskLevel,
+    ) {
         if matches!(
             message.get_msg_type(),
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse

@@ -13,6 +13,7 @@ use rutile_client::{
     StoreRequest, StoreResponse, Transport, TransportError, TxnOptions,
 };
 use rutile_kv_raftstore::RaftKv;
+use rutile_kv_txn::feed::event_feed;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::kvrpcpb::{
@@ -466,7 +467,11 @@ async fn other_writes_at_resolved_timestamps_do_not_fail_a_feed() {
 async fn feed_fails_below_the_gc_safe_point() {
     let model = Model::start(1).await;
     let since = model.client.timestamp().await.unwrap();
-    model.nodes.nodes[0].service().scheduler().raise_safe_point(model.client.timestamp().await.unwrap());
+    model.nodes.nodes[0]
+        .service()
+        .scheduler()
+        .timestamps()
+        .raise_safe_point(model.client.timestamp().await.unwrap());
     let error = model.feed(since).next().await.unwrap_err();
     assert!(error.to_string().contains("safe point"), "{error}");
     model.shutdown().await;
@@ -481,7 +486,7 @@ async fn key_value_clients_see_no_reserved_keys() {
     let (_, context) = model.nodes.wait_leader("m").await;
     let subscriptions = vec![FeedSubscription { id: 1, context: Some(context), since, ..Default::default() }];
     let request = EventFeedRequest { subscriptions, ..Default::default() };
-    let responses = model.nodes.nodes[0].service().scheduler().event_feed(request, true);
+    let responses = event_feed(model.nodes.nodes[0].service().scheduler(), request, true);
     let events = responses.flat_map(|response| futures::stream::iter(response.events));
     let events: Vec<_> =
         events.take_while(|event| std::future::ready(event.resolved_ts < now.0)).collect().await;

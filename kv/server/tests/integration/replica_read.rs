@@ -16,6 +16,7 @@ use rutile_kv_raftstore::RaftKv;
 use rutile_kv_server::config::Config;
 use rutile_kv_txn::mvcc::key::Key;
 use rutile_kv_txn::mvcc::lock::{Lock, LockType};
+use rutile_kv_txn::read::replica::catch_up;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::*;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
@@ -72,7 +73,9 @@ async fn followers_see_every_acknowledged_write() {
         assert_eq!(batch.pairs.len(), 1, "{batch:?}");
         assert_eq!(batch.pairs[0].value, text);
         // Having served these reads, the follower has applied the commit.
-        let peek = |key: &'static str| nodes.nodes[i].service().scheduler().peek(&Bytes::from(key));
+        let peek = |key: &'static str| {
+            rutile_kv_txn::read::peek::peek(nodes.nodes[i].service().scheduler(), &Bytes::from(key))
+        };
         assert_eq!((peek("k"), peek("none")), (Some(Bytes::from(text)), None));
     }
     // Raw reads work on followers too.
@@ -430,7 +433,7 @@ impl Transport for OnSecondNode {
             std::future::pending::<()>().await;
         }
         let service = self.inner.0.nodes[1].service();
-        service.scheduler().catch_up(index.region_id(), index.index, index.term).await.is_ok()
+        catch_up(service.scheduler(), index.region_id(), index.index, index.term).await.is_ok()
     }
 
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {

@@ -27,15 +27,15 @@ pub(super) fn start(raft: &Arc<RaftStore>, network: &Arc<Network>, process: &Pro
     scheduler.version_caches().set_bytes_max(VERSION_CACHE_BYTES);
     scheduler.set_store_rpc(Arc::clone(network) as _);
     let safe_point = network.pd.safe_point();
-    scheduler.raise_safe_point(safe_point);
+    scheduler.timestamps().raise_safe_point(safe_point);
     raft.engine().set_gc_rule(gc_rule_for(safe_point));
 
     let (running, stop) = watch::channel(false);
     let gc =
         GcWorker::new(scheduler.clone(), Arc::clone(raft), Arc::new(network.pd.clone()), GC_POLL_INTERVAL);
     process.spawn(gc.run(stop.clone()));
-    process.spawn(scheduler.clone().run_range_lock_sweeps(stop.clone()));
-    process.spawn(scheduler.advance_resolved_ts(RESOLVED_TS_INTERVAL, stop));
+    process.spawn(scheduler.range_locks().clone().run_sweeps(stop.clone()));
+    process.spawn(scheduler.resolver().clone().run(RESOLVED_TS_INTERVAL, stop));
     let mut requests = network.listen(raft.store_id());
     let network = Arc::clone(network);
     process.spawn(async move {

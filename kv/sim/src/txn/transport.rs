@@ -12,6 +12,8 @@ use rutile_client::{
     FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
 };
 use rutile_kv_server::service::Service;
+use rutile_kv_txn::feed::event_feed;
+use rutile_kv_txn::read::replica::catch_up;
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{
     self, BatchGetRequest, EventFeedRequest, EventFeedResponse, GetRequest, IsolationLevel, ScanRequest,
@@ -162,7 +164,7 @@ impl Transport for SimTransport {
         let index = read_index.index;
         let term = read_index.term;
         let call = self.network.call_store(store, move |service| {
-            Box::pin(async move { service.scheduler().catch_up(region_id, index, term).await.is_ok() })
+            Box::pin(async move { catch_up(service.scheduler(), region_id, index, term).await.is_ok() })
         });
         call.await.unwrap_or(false)
     }
@@ -195,7 +197,7 @@ impl Transport for SimTransport {
         request: EventFeedRequest,
     ) -> Result<FeedResponses, TransportError> {
         let subscribe = self.network.call_store(store, move |service| {
-            Box::pin(async move { service.scheduler().event_feed(request, false) })
+            Box::pin(async move { event_feed(service.scheduler(), request, false) })
         });
         // A crash ends a store's streams in no particular order, so they are polled and never wake the client.
         let poll = |mut responses: BoxStream<'static, EventFeedResponse>| async move {

@@ -1,29 +1,34 @@
 //! The `KvCheckSecondaryLocks` command.
 
+use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CheckSecondaryLocksRequest, CheckSecondaryLocksResponse};
 
 use super::keys;
-use crate::actions::check_secondary_locks::{SecondaryLocks, check_secondary_locks};
+use crate::actions;
+use crate::actions::check_secondary_locks::SecondaryLocks;
 use crate::error::Result;
 use crate::scheduler::Scheduler;
 
-impl Scheduler {
-    /// Checks whether an async-commit transaction prewrote these keys.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a region or storage error, or if the timestamp is in the future.
-    pub async fn check_secondary_locks(
-        &self,
-        req: &CheckSecondaryLocksRequest,
-    ) -> Result<CheckSecondaryLocksResponse> {
+/// Checks whether an async-commit transaction prewrote these keys.
+///
+/// # Errors
+///
+/// Fails on a region or storage error, or if the timestamp is in the future.
+pub fn check_secondary_locks<'a>(
+    scheduler: &'a Scheduler,
+    req: &'a CheckSecondaryLocksRequest,
+) -> BoxFuture<'a, Result<CheckSecondaryLocksResponse>> {
+    Box::pin(async move {
         let ctx = req.context.clone().unwrap_or_default();
         let start_ts = Timestamp(req.start_version);
-        self.observe_ts(start_ts).await?;
+        scheduler.timestamps().observe_ts(start_ts).await?;
         let keys = keys(&req.keys);
-        let status =
-            self.run(&ctx, &keys, |txn, reader| check_secondary_locks(txn, reader, &keys, start_ts)).await?;
+        let status = scheduler
+            .run(&ctx, &keys, |txn, reader| {
+                actions::check_secondary_locks::check_secondary_locks(txn, reader, &keys, start_ts)
+            })
+            .await?;
         Ok(match status {
             SecondaryLocks::Locked(locks) => CheckSecondaryLocksResponse { locks, ..Default::default() },
             SecondaryLocks::Committed(ts) => {
@@ -31,5 +36,5 @@ impl Scheduler {
             }
             SecondaryLocks::RolledBack => CheckSecondaryLocksResponse::default(),
         })
-    }
+    })
 }

@@ -1,20 +1,25 @@
 //! The `KvCheckTxnStatus` command.
 
+use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse};
 
-use crate::actions::check_txn_status::{CheckTxnStatus, TxnStatus, check_txn_status};
+use crate::actions;
+use crate::actions::check_txn_status::{CheckTxnStatus, TxnStatus};
 use crate::error::Result;
 use crate::mvcc::key::Key;
 use crate::scheduler::Scheduler;
 
-impl Scheduler {
-    /// Returns the status of a transaction, determined from its primary key.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `TxnNotFound` or `PrimaryMismatch`, or on a region error.
-    pub async fn check_txn_status(&self, req: &CheckTxnStatusRequest) -> Result<CheckTxnStatusResponse> {
+/// Returns the status of a transaction, determined from its primary key.
+///
+/// # Errors
+///
+/// Fails with `TxnNotFound` or `PrimaryMismatch`, or on a region error.
+pub fn check_txn_status<'a>(
+    scheduler: &'a Scheduler,
+    req: &'a CheckTxnStatusRequest,
+) -> BoxFuture<'a, Result<CheckTxnStatusResponse>> {
+    Box::pin(async move {
         let ctx = req.context.clone().unwrap_or_default();
         let mut request = CheckTxnStatus {
             primary: Key::from_raw(&req.primary_key),
@@ -27,18 +32,23 @@ impl Scheduler {
             verify_is_primary: req.verify_is_primary,
         };
         for ts in [request.lock_ts, request.caller_start_ts, request.current_ts] {
-            self.observe_ts(ts).await?;
+            scheduler.timestamps().observe_ts(ts).await?;
         }
         if !request.caller_start_ts.is_zero() && request.caller_start_ts != Timestamp::MAX {
-            self.push_pauses().wait(request.lock_ts, &req.primary_key).await;
+            scheduler.push_pauses().wait(request.lock_ts, &req.primary_key).await;
         }
         // A stall delays heartbeats too, so no TTL expires after it. A forced check does not depend on the TTL.
-        if request.current_ts != Timestamp::MAX && self.raft().has_stalled_lately() {
+        if request.current_ts != Timestamp::MAX && scheduler.raft().has_stalled_lately() {
             request.current_ts = Timestamp::ZERO;
         }
         let keys = std::slice::from_ref(&request.primary);
-        let status = self.run(&ctx, keys, |txn, reader| {
-            check_txn_status(txn, reader, &request, self.concurrency().max_ts())
+        let status = scheduler.run(&ctx, keys, |txn, reader| {
+            actions::check_txn_status::check_txn_status(
+                txn,
+                reader,
+                &request,
+                scheduler.concurrency().max_ts(),
+            )
         });
         let status = status.await?;
         let mut response = CheckTxnStatusResponse::default();
@@ -52,5 +62,5 @@ impl Scheduler {
             }
         }
         Ok(response)
-    }
+    })
 }

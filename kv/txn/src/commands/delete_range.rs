@@ -1,6 +1,7 @@
 //! The `KvDeleteRange` command.
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_kv_engine::Cf;
 use rutile_kv_raftstore::{Modify, WriteData};
 use rutile_proto::kvrpcpb::{DeleteRangeRequest, DeleteRangeResponse};
@@ -9,18 +10,21 @@ use crate::error::Result;
 use crate::read::encoded_bound;
 use crate::scheduler::Scheduler;
 
-impl Scheduler {
-    /// Removes all versions and locks of a range within the region, without checking for conflicts.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a region error.
-    pub async fn delete_range(&self, req: &DeleteRangeRequest) -> Result<DeleteRangeResponse> {
+/// Removes all versions and locks of a range within the region, without checking for conflicts.
+///
+/// # Errors
+///
+/// Fails on a region error.
+pub fn delete_range<'a>(
+    scheduler: &'a Scheduler,
+    req: &'a DeleteRangeRequest,
+) -> BoxFuture<'a, Result<DeleteRangeResponse>> {
+    Box::pin(async move {
         if req.notify_only {
             return Ok(DeleteRangeResponse::default());
         }
         let ctx = req.context.clone().unwrap_or_default();
-        let (region, _) = self.raft().check(&ctx)?;
+        let (region, _) = scheduler.raft().check(&ctx)?;
         let start = region.start_key.clone().max(Bytes::from(encoded_bound(&req.start_key)));
         let end = match (&region.end_key, Bytes::from(encoded_bound(&req.end_key))) {
             (bound, end) if end.is_empty() => bound.clone(),
@@ -30,8 +34,8 @@ impl Scheduler {
         if end.is_empty() || start < end {
             let remove = |cf| Modify::DeleteRange(cf, start.clone(), end.clone());
             let modifies = Cf::DATA.into_iter().map(remove).collect();
-            self.raft().write(&ctx, WriteData::new(modifies)).await?;
+            scheduler.raft().write(&ctx, WriteData::new(modifies)).await?;
         }
         Ok(DeleteRangeResponse::default())
-    }
+    })
 }

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_kv_engine::in_unit_tests;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::lock_read_request::{AbsentKey, OnConflict, Scan};
@@ -25,8 +26,9 @@ use crate::lock_manager::mode::{Holder, LockMode};
 use crate::lock_manager::span::KeySpan;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
+use crate::read::cached::row_loader;
 use crate::scheduler::Scheduler;
-use crate::scheduler::locking::RangeLocks;
+use crate::scheduler::locking::{RangeLocks, enqueue};
 
 /// Maximum wait per request. Between requests, the client checks whether the holder is still alive.
 const WAIT_MS_MAX: u64 = 500;
@@ -240,149 +242,160 @@ impl<'a> LockRead<'a> {
     }
 }
 
-impl Scheduler {
-    /// Locks keys or a range and returns the newest committed values. The request stops before the first key
-    /// that it cannot lock, and waits there only if it has nothing to return.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `Deadlock`, `LockLost` or another lock error, or on a region or storage error. If a scan
-    /// has already locked a gap, the response reports that gap instead, with the error unless it is a region
-    /// error.
-    pub async fn lock_read(&self, req: &LockReadRequest) -> Result<LockReadResponse> {
+/// Locks keys or a range and returns the newest committed values. The request stops before the first key
+/// that it cannot lock, and waits there only if it has nothing to return.
+///
+/// # Errors
+///
+/// Fails with `Deadlock`, `LockLost` or another lock error, or on a region or storage error. If a scan
+/// has already locked a gap, the response reports that gap instead, with the error unless it is a region
+/// error.
+pub fn lock_read<'a>(
+    scheduler: &'a Scheduler,
+    req: &'a LockReadRequest,
+) -> BoxFuture<'a, Result<LockReadResponse>> {
+    Box::pin(async move {
         let mut read =
             LockRead::new(req, req.context.as_ref().unwrap_or_else(|| LazyLock::force(&NO_CONTEXT)))?;
-        self.check_safe_point(read.start_ts)?;
-        self.observe_ts(Timestamp(req.for_update_ts).max(read.start_ts)).await?;
-        read.place = self.lock_wait().resume(read.start_ts, req.wait_ticket, |key| read.wants(key));
+        scheduler.timestamps().check_safe_point(read.start_ts)?;
+        scheduler.timestamps().observe_ts(Timestamp(req.for_update_ts).max(read.start_ts)).await?;
+        read.place = scheduler.lock_wait().resume(read.start_ts, req.wait_ticket, |key| read.wants(key));
         // Scans and waits are boxed, to keep the future small for uncontended keys.
         let mut result = match &req.scan {
-            Some(scan) => Box::pin(self.try_lock_scan(&mut read, scan)).await,
-            None => self.try_lock_keys(&mut read).await,
+            Some(scan) => Box::pin(try_lock_scan(scheduler, &mut read, scan)).await,
+            None => try_lock_keys(scheduler, &mut read).await,
         };
         let mut wait_us = 0;
         if result.is_ok() && read.place.is_some() {
             let queued = tokio::time::Instant::now();
-            result = Box::pin(self.wait_for_lock(&mut read)).await;
+            result = Box::pin(wait_for_lock(scheduler, &mut read)).await;
             wait_us = (queued.elapsed().as_micros() as u64).max(1);
         }
         read.into_response(result, wait_us)
-    }
+    })
+}
 
-    /// Repeats a queued request until it has a result or its time is up. Only in the latter case does it stay
-    /// queued.
-    async fn wait_for_lock(&self, read: &mut LockRead<'_>) -> Result<()> {
-        let req = read.req;
-        // The locks of a large transaction outlast its commit for a long time, so the client should check its status
-        // before it waits. It keeps its place, and returns with a ticket.
-        let inspects_first = req.wait_ticket == 0
-            && req.wait_timeout_ms > WAIT_MS_MAX
-            && read.reply.blocked_by.as_deref().is_some_and(is_of_large_txn);
-        let timeout =
-            Duration::from_millis(if inspects_first { 0 } else { req.wait_timeout_ms.min(WAIT_MS_MAX) });
-        let deadline = tokio::time::Instant::now() + timeout;
-        loop {
-            let Some(place) = &read.place else { return Ok(()) };
-            if !place.wait(deadline).await.map_err(Error::Deadlock)? {
-                return Ok(());
-            }
-            match &req.scan {
-                Some(scan) => self.try_lock_scan(read, scan).await?,
-                None => self.try_lock_keys(read).await?,
-            }
+/// Repeats a queued request until it has a result or its time is up. Only in the latter case does it stay
+/// queued.
+async fn wait_for_lock(scheduler: &Scheduler, read: &mut LockRead<'_>) -> Result<()> {
+    let req = read.req;
+    // The locks of a large transaction outlast its commit for a long time, so the client should check its status
+    // before it waits. It keeps its place, and returns with a ticket.
+    let inspects_first = req.wait_ticket == 0
+        && req.wait_timeout_ms > WAIT_MS_MAX
+        && read.reply.blocked_by.as_deref().is_some_and(is_of_large_txn);
+    let timeout =
+        Duration::from_millis(if inspects_first { 0 } else { req.wait_timeout_ms.min(WAIT_MS_MAX) });
+    let deadline = tokio::time::Instant::now() + timeout;
+    loop {
+        let Some(place) = &read.place else { return Ok(()) };
+        if !place.wait(deadline).await.map_err(Error::Deadlock)? {
+            return Ok(());
+        }
+        match &req.scan {
+            Some(scan) => try_lock_scan(scheduler, read, scan).await?,
+            None => try_lock_keys(scheduler, read).await?,
         }
     }
+}
 
-    /// Makes one attempt to lock the keys, and queues the request if it must wait.
-    async fn try_lock_keys(&self, read: &mut LockRead<'_>) -> Result<()> {
-        let req = read.req;
-        // A key that gets a write intent is usually new, so a fill of its gap helps more than its own entry.
-        let is_read = req.keys.iter().any(|key| key.absent() != AbsentKey::WriteIntent);
-        let loader = if is_read { self.row_loader(read.ctx, read.keys.len()) } else { None };
-        let mut missed = loader.as_ref().map(|loader| loader.uncached(&read.keys)).unwrap_or_default();
-        let loader = loader.filter(|_| !missed.is_empty());
-        let mut latched = self.start_pipelined(read.ctx, read.keys.iter(), req.pipelined).await?;
-        if let Some(loader) = loader {
-            loader.load(latched.reader.snapshot(), &read.keys)?;
-        }
-        let mut txn = MvccTxn::new();
-        let reply = read.lock_keys(&mut txn, &mut latched.reader);
-        latched.reader.memory().check_current()?;
-        let reply = reply?;
-        missed.append(&mut latched.reader.take_cache_misses());
-        let is_bulk = req.large || read.keys.len() > SMALL_REQUEST_KEYS_MAX;
-        self.on_misses(read.ctx, missed, if is_bulk { MissKind::Write } else { MissKind::Lock });
-        if reply.blocked_by.is_some() && reply.entries.is_empty() && req.on_conflict() == OnConflict::Wait {
-            read.reply = reply;
-            let request = read.wait_request(requested_mode(&req.keys[0]));
-            return self.enqueue(&mut latched.reader, &read.keys[0], request, &mut read.place);
-        }
-        let mut gaps = None;
-        if !reply.range_locks.is_empty() {
-            let ranges = RangeLocks::new(read.start_ts, &reply.range_locks);
-            // The mode of a lock on an absent key makes no difference.
-            self.lock_ranges(&latched, &ranges, read.range_holder(true))?;
-            gaps = Some((latched.reader.memory().clone(), ranges));
-        }
-        let written = self.finish(read.ctx, latched, txn, None).await;
-        if let (Err(_), Some((view, ranges))) = (&written, &gaps) {
-            self.release_ranges(view, ranges);
-        }
-        written?;
-        read.place = None;
+/// Makes one attempt to lock the keys, and queues the request if it must wait.
+async fn try_lock_keys(scheduler: &Scheduler, read: &mut LockRead<'_>) -> Result<()> {
+    let req = read.req;
+    // A key that gets a write intent is usually new, so a fill of its gap helps more than its own entry.
+    let is_read = req.keys.iter().any(|key| key.absent() != AbsentKey::WriteIntent);
+    let loader = if is_read { row_loader(scheduler, read.ctx, read.keys.len()) } else { None };
+    let mut missed = loader.as_ref().map(|loader| loader.uncached(&read.keys)).unwrap_or_default();
+    let loader = loader.filter(|_| !missed.is_empty());
+    let mut latched = scheduler.start_pipelined(read.ctx, read.keys.iter(), req.pipelined).await?;
+    if let Some(loader) = loader {
+        loader.load(latched.reader.snapshot(), &read.keys)?;
+    }
+    let mut txn = MvccTxn::new();
+    let reply = read.lock_keys(&mut txn, &mut latched.reader);
+    latched.reader.memory().check_current()?;
+    let reply = reply?;
+    missed.append(&mut latched.reader.take_cache_misses());
+    let is_bulk = req.large || read.keys.len() > SMALL_REQUEST_KEYS_MAX;
+    scheduler.cache_filler().on_misses(
+        read.ctx,
+        missed,
+        if is_bulk { MissKind::Write } else { MissKind::Lock },
+    );
+    if reply.blocked_by.is_some() && reply.entries.is_empty() && req.on_conflict() == OnConflict::Wait {
         read.reply = reply;
-        Ok(())
+        let request = read.wait_request(requested_mode(&req.keys[0]));
+        return enqueue(scheduler.lock_wait(), &mut latched.reader, &read.keys[0], request, &mut read.place);
     }
+    let mut gaps = None;
+    if !reply.range_locks.is_empty() {
+        let ranges = RangeLocks::new(read.start_ts, &reply.range_locks);
+        // The mode of a lock on an absent key makes no difference.
+        scheduler.range_locks().lock_ranges(&latched, &ranges, read.range_holder(true))?;
+        gaps = Some((latched.reader.memory().clone(), ranges));
+    }
+    let written = scheduler.finish(read.ctx, latched, txn, None).await;
+    if let (Err(_), Some((view, ranges))) = (&written, &gaps) {
+        scheduler.range_locks().release_ranges(view, ranges);
+    }
+    written?;
+    read.place = None;
+    read.reply = reply;
+    Ok(())
+}
 
-    /// Makes one attempt to lock a page of the scan, and queues the request if it must wait.
-    async fn try_lock_scan(&self, read: &mut LockRead<'_>, scan: &Scan) -> Result<()> {
-        let Some(range) = read.rest.clone() else { return Ok(()) };
-        let req = read.req;
-        let props = ScanProps {
-            start_ts: read.start_ts,
-            reverse: scan.reverse,
-            shared: scan.shared,
-            limit: scan.limit as usize,
-            bytes_max: bytes_max(req.max_bytes),
-            key_only: req.key_only || scan.limit == 0,
-            on_conflict: req.on_conflict(),
-        };
-        // A latch that has to wait also delays later writers, so it should cover only what will be read.
-        let mut last = None;
-        if props.limit > 0 && self.is_range_busy(&range) {
-            let reader = self.unlatched_reader(read.ctx).await?;
-            last = read_page(&reader, &props, &range)?.last;
-        }
-        let extent = props.through(&range, last.as_ref());
-        let mut latched = self.start_with_range(read.ctx, read.keys.iter(), Some(extent)).await?;
-        latched.check_range(&range)?;
-        let outcome = lock_scan(&mut latched.reader, &props, &range, last, read.place.as_ref())?;
-        latched.reader.memory().check_current()?;
-        let is_bulk = req.large || outcome.entries.len() > SMALL_REQUEST_KEYS_MAX;
-        let kind = if is_bulk { MissKind::Write } else { MissKind::Scan };
-        self.on_misses(read.ctx, latched.reader.take_cache_misses(), kind);
-        let waits = outcome.entries.is_empty() && props.on_conflict == OnConflict::Wait;
-        if let Some(gap) = outcome.locked.last().filter(|_| waits && outcome.blocked.is_some()) {
-            self.lock_wait().on_scan_waiting(read.start_ts, &gap.encoded());
-        }
-        let locks: Vec<RangeLock> = outcome.locked.into_iter().map(|span| read.range_lock(span)).collect();
-        self.lock_ranges(&latched, &RangeLocks::new(read.start_ts, &locks), read.range_holder(scan.shared))?;
-        read.report_ranges(locks);
-        read.rest = outcome.rest;
-        match &outcome.blocked {
-            Some((key, _)) if waits => {
-                let request = read.wait_request(LockMode::read(scan.shared));
-                self.enqueue(&mut latched.reader, key, request, &mut read.place)?;
-            }
-            _ => read.place = None,
-        }
-        let bytes = outcome.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
-        latched.reader.snapshot().count_read(outcome.entries.len(), bytes);
-        let reply = &mut read.reply;
-        reply.entries = outcome.entries;
-        reply.blocked_by = outcome.blocked.map(|(_, info)| Box::new(info));
-        reply.skipped_locks = outcome.skipped_locks;
-        reply.newest_ts = reply.newest_ts.max(outcome.newest_ts);
-        Ok(())
+/// Makes one attempt to lock a page of the scan, and queues the request if it must wait.
+async fn try_lock_scan(scheduler: &Scheduler, read: &mut LockRead<'_>, scan: &Scan) -> Result<()> {
+    let Some(range) = read.rest.clone() else { return Ok(()) };
+    let req = read.req;
+    let props = ScanProps {
+        start_ts: read.start_ts,
+        reverse: scan.reverse,
+        shared: scan.shared,
+        limit: scan.limit as usize,
+        bytes_max: bytes_max(req.max_bytes),
+        key_only: req.key_only || scan.limit == 0,
+        on_conflict: req.on_conflict(),
+    };
+    // A latch that has to wait also delays later writers, so it should cover only what will be read.
+    let mut last = None;
+    if props.limit > 0 && scheduler.is_range_busy(&range) {
+        let reader = scheduler.unlatched_reader(read.ctx).await?;
+        last = read_page(&reader, &props, &range)?.last;
     }
+    let extent = props.through(&range, last.as_ref());
+    let mut latched = scheduler.start_with_range(read.ctx, read.keys.iter(), Some(extent)).await?;
+    latched.check_range(&range)?;
+    let outcome = lock_scan(&mut latched.reader, &props, &range, last, read.place.as_ref())?;
+    latched.reader.memory().check_current()?;
+    let is_bulk = req.large || outcome.entries.len() > SMALL_REQUEST_KEYS_MAX;
+    let kind = if is_bulk { MissKind::Write } else { MissKind::Scan };
+    scheduler.cache_filler().on_misses(read.ctx, latched.reader.take_cache_misses(), kind);
+    let waits = outcome.entries.is_empty() && props.on_conflict == OnConflict::Wait;
+    if let Some(gap) = outcome.locked.last().filter(|_| waits && outcome.blocked.is_some()) {
+        scheduler.lock_wait().on_scan_waiting(read.start_ts, &gap.encoded());
+    }
+    let locks: Vec<RangeLock> = outcome.locked.into_iter().map(|span| read.range_lock(span)).collect();
+    scheduler.range_locks().lock_ranges(
+        &latched,
+        &RangeLocks::new(read.start_ts, &locks),
+        read.range_holder(scan.shared),
+    )?;
+    read.report_ranges(locks);
+    read.rest = outcome.rest;
+    match &outcome.blocked {
+        Some((key, _)) if waits => {
+            let request = read.wait_request(LockMode::read(scan.shared));
+            enqueue(scheduler.lock_wait(), &mut latched.reader, key, request, &mut read.place)?;
+        }
+        _ => read.place = None,
+    }
+    let bytes = outcome.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
+    latched.reader.snapshot().count_read(outcome.entries.len(), bytes);
+    let reply = &mut read.reply;
+    reply.entries = outcome.entries;
+    reply.blocked_by = outcome.blocked.map(|(_, info)| Box::new(info));
+    reply.skipped_locks = outcome.skipped_locks;
+    reply.newest_ts = reply.newest_ts.max(outcome.newest_ts);
+    Ok(())
 }

@@ -1,5 +1,7 @@
 //! Transactional commands, one file per RPC. Each translates a request into actions and their results into a
 //! response.
+//!
+//! A command returns a boxed future, so that its code is compiled, and its helpers are inlined, in this crate.
 
 mod batch_rollback;
 mod check_secondary_locks;
@@ -19,6 +21,27 @@ mod update_locks;
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 
+pub use self::batch_rollback::batch_rollback;
+pub use self::check_secondary_locks::check_secondary_locks;
+pub use self::check_txn_status::check_txn_status;
+pub use self::cleanup::cleanup;
+pub use self::commit::commit;
+pub use self::delete_range::delete_range;
+pub use self::lock_read::lock_read;
+pub use self::pessimistic_lock::pessimistic_lock;
+pub use self::pessimistic_rollback::{pessimistic_rollback, pessimistic_rollback_where};
+pub use self::prewrite::prewrite;
+pub use self::read::batch_get::batch_get;
+pub use self::read::export::export;
+pub use self::read::get::get;
+pub use self::read::mvcc_get_by_key::mvcc_get_by_key;
+pub use self::read::row_lookup::RowKeyDecoder;
+pub use self::read::sample_rows::sample_rows;
+pub use self::read::scan::scan;
+pub use self::read::scan_lock::scan_lock;
+pub use self::resolve_lock::{resolve_lock, resolve_lock_where};
+pub use self::txn_heart_beat::txn_heart_beat;
+pub use self::update_locks::update_locks;
 use super::error::{Error, Result};
 use crate::mvcc::key::Key;
 

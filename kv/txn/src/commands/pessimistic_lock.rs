@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{
     Assertion, Context, KeyError, LockInfo, Mutation, Op, PessimisticLockKeyResult,
@@ -17,6 +18,7 @@ use crate::lock_manager::mode::LockMode;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::scheduler::Scheduler;
+use crate::scheduler::locking::enqueue;
 
 /// Time for which a woken request that fails with a write conflict keeps its place for the client's retry.
 const RETRY_PARK_DURATION: Duration = Duration::from_millis(5);
@@ -37,25 +39,28 @@ enum Attempt {
     Blocked(Vec<KeyError>),
 }
 
-impl Scheduler {
-    /// Locks all keys or none. A request that does not wait receives all conflicting locks.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `KeyIsLocked` when the wait times out, `Deadlock`, `WriteConflict` or another lock error,
-    /// or on a region error.
-    pub async fn pessimistic_lock(&self, req: PessimisticLockRequest) -> Result<PessimisticLockResponse> {
+/// Locks all keys or none. A request that does not wait receives all conflicting locks.
+///
+/// # Errors
+///
+/// Fails with `KeyIsLocked` when the wait times out, `Deadlock`, `WriteConflict` or another lock error,
+/// or on a region error.
+pub fn pessimistic_lock(
+    scheduler: &Scheduler,
+    req: PessimisticLockRequest,
+) -> BoxFuture<'_, Result<PessimisticLockResponse>> {
+    Box::pin(async move {
         let deadline = wait_deadline(req.wait_timeout);
         let force = req.wake_up_mode() == PessimisticLockWakeUpMode::WakeUpModeForceLock;
         let command = parse_request(req)?;
-        self.check_safe_point(command.props.start_ts)?;
+        scheduler.timestamps().check_safe_point(command.props.start_ts)?;
         if command.props.return_value || force {
-            self.observe_ts(command.props.for_update_ts).await?;
+            scheduler.timestamps().observe_ts(command.props.for_update_ts).await?;
         }
         let wants = |key: &bytes::Bytes| command.keys.iter().any(|request| request.key.raw() == key);
-        let mut place = self.lock_wait().resume(command.props.start_ts, 0, wants);
+        let mut place = scheduler.lock_wait().resume(command.props.start_ts, 0, wants);
         loop {
-            let info = match self.try_lock(&command, deadline.is_some(), &mut place).await {
+            let info = match try_lock(scheduler, &command, deadline.is_some(), &mut place).await {
                 Ok(Attempt::Locked(locked)) => return Ok(build_response(&command.props, locked)),
                 Ok(Attempt::Blocked(errors)) => {
                     return Ok(PessimisticLockResponse { errors, ..PessimisticLockResponse::default() });
@@ -63,7 +68,7 @@ impl Scheduler {
                 Ok(Attempt::Waiting(info)) => info,
                 Err(error) => {
                     if let (Error::WriteConflict(_), Some(place)) = (&error, place)
-                        && self.lock_wait().waiter_count() > 1
+                        && scheduler.lock_wait().waiter_count() > 1
                     {
                         place.park(RETRY_PARK_DURATION, false);
                     }
@@ -76,56 +81,55 @@ impl Scheduler {
                 return Err(Error::locked(LockInfo { duration_to_last_update_ms, ..*info }));
             }
         }
-    }
+    })
+}
 
-    /// Makes one attempt. On a conflict, queues (if `may_wait`) before the latches are released.
-    async fn try_lock(
-        &self,
-        command: &LockCommand,
-        may_wait: bool,
-        place: &mut Option<WaitHandle>,
-    ) -> Result<Attempt> {
-        let LockCommand { ctx, props, keys } = command;
-        let mut latched = self.start(ctx, keys.iter().map(|w| &w.key)).await?;
-        let mut txn = MvccTxn::new();
-        let mut locked = Vec::with_capacity(keys.len());
-        let mut blocked = Vec::new();
-        for request in keys {
-            let error =
-                match acquire_pessimistic_lock(&mut txn, &mut latched.reader, props, request, place.as_ref())
-                {
-                    Ok(result) => {
-                        locked.push(result);
-                        continue;
-                    }
-                    Err(error) => error,
-                };
-            match error.lock_info() {
-                Some(info) if may_wait => {
-                    let start_ts = props.start_ts;
-                    let mode = LockMode::key(request.shared);
-                    let wait = WaitRequest {
-                        start_ts,
-                        mode,
-                        primary: props.primary.clone(),
-                        ttl: props.ttl,
-                        range_lock_id: 0,
-                        is_scan: false,
-                        weight: 0,
-                    };
-                    self.enqueue(&mut latched.reader, &request.key, wait, place)?;
-                    return Ok(Attempt::Waiting(Box::new(info.clone())));
+/// Makes one attempt. On a conflict, queues (if `may_wait`) before the latches are released.
+async fn try_lock(
+    scheduler: &Scheduler,
+    command: &LockCommand,
+    may_wait: bool,
+    place: &mut Option<WaitHandle>,
+) -> Result<Attempt> {
+    let LockCommand { ctx, props, keys } = command;
+    let mut latched = scheduler.start(ctx, keys.iter().map(|w| &w.key)).await?;
+    let mut txn = MvccTxn::new();
+    let mut locked = Vec::with_capacity(keys.len());
+    let mut blocked = Vec::new();
+    for request in keys {
+        let error =
+            match acquire_pessimistic_lock(&mut txn, &mut latched.reader, props, request, place.as_ref()) {
+                Ok(result) => {
+                    locked.push(result);
+                    continue;
                 }
-                Some(_) => blocked.push(error.split()?),
-                None => return Err(error),
+                Err(error) => error,
+            };
+        match error.lock_info() {
+            Some(info) if may_wait => {
+                let start_ts = props.start_ts;
+                let mode = LockMode::key(request.shared);
+                let wait = WaitRequest {
+                    start_ts,
+                    mode,
+                    primary: props.primary.clone(),
+                    ttl: props.ttl,
+                    range_lock_id: 0,
+                    is_scan: false,
+                    weight: 0,
+                };
+                enqueue(scheduler.lock_wait(), &mut latched.reader, &request.key, wait, place)?;
+                return Ok(Attempt::Waiting(Box::new(info.clone())));
             }
+            Some(_) => blocked.push(error.split()?),
+            None => return Err(error),
         }
-        if !blocked.is_empty() {
-            return Ok(Attempt::Blocked(blocked));
-        }
-        self.finish(ctx, latched, txn, None).await?;
-        Ok(Attempt::Locked(locked))
     }
+    if !blocked.is_empty() {
+        return Ok(Attempt::Blocked(blocked));
+    }
+    scheduler.finish(ctx, latched, txn, None).await?;
+    Ok(Attempt::Locked(locked))
 }
 
 /// Returns the deadline for a request's wait timeout, or `None` if it must not wait.

@@ -1,16 +1,19 @@
 //! The `KvPrewrite` command: the first phase of two-phase commit, async commit, and one-phase commit.
 
+use futures::future::BoxFuture;
 use rutile_kv_engine::test_assert;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::{Context, KeyError, PrewriteRequest, PrewriteResponse};
 
+use crate::actions;
 use crate::actions::prewrite::{
-    CommitKind, Mutation, OnePhaseLock, PrewriteOutput, PrewriteProps, commit_one_phase, prewrite,
+    CommitKind, Mutation, OnePhaseLock, PrewriteOutput, PrewriteProps, commit_one_phase,
 };
 use crate::actions::reader::CommandReader;
 use crate::actions::rollback::{MissingLock, recorded_status};
 use crate::actions::validate_locks::validate_pending_versions;
+use crate::cache_fill::MissKind;
 use crate::error::{Error, Result};
 use crate::lock_manager::concurrency::InFlightLocks;
 use crate::mvcc::key::Key;
@@ -34,43 +37,44 @@ enum PrewriteOutcome {
     FallBack,
 }
 
-impl Scheduler {
-    /// Locks the keys with their new values, or commits them directly with 1PC.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `WriteConflict`, `AlreadyExists`, `AssertionFailed`, `PessimisticLockNotFound`, `LockLost`
-    /// or `BelowSafePoint`, or on a region error. Conflicting locks are returned in the response.
-    pub async fn prewrite(&self, req: PrewriteRequest) -> Result<PrewriteResponse> {
+/// Locks the keys with their new values, or commits them directly with 1PC.
+///
+/// # Errors
+///
+/// Fails with `WriteConflict`, `AlreadyExists`, `AssertionFailed`, `PessimisticLockNotFound`, `LockLost`
+/// or `BelowSafePoint`, or on a region error. Conflicting locks are returned in the response.
+pub fn prewrite(scheduler: &Scheduler, req: PrewriteRequest) -> BoxFuture<'_, Result<PrewriteResponse>> {
+    Box::pin(async move {
         let ctx = req.context.clone().unwrap_or_default();
         let use_async_commit = req.use_async_commit;
         let (ranges, other_ranges) =
-            self.split_range_locks(&ctx, Timestamp(req.start_version), &req.range_locks);
+            scheduler.range_locks().split_range_locks(&ctx, Timestamp(req.start_version), &req.range_locks);
         let is_small = req.mutations.len() <= SMALL_TXN_KEYS_MAX;
         let mut is_pipelined = req.pipelined && req.try_one_pc && req.range_locks.is_empty() && is_small;
-        is_pipelined &= !self.raft().is_throttled();
+        is_pipelined &= !scheduler.raft().is_throttled();
         let (mut props, mutations) = parse_request(&ctx, req)?;
         // The record of a shared lock need not be the newest of its key.
         is_pipelined &= !mutations.iter().any(Mutation::is_shared);
         if mutations.iter().any(|m| m.checks_absence()) {
-            self.observe_ts(props.start_ts).await?;
+            scheduler.timestamps().observe_ts(props.start_ts).await?;
         }
-        self.check_safe_point(props.start_ts)?;
+        scheduler.timestamps().check_safe_point(props.start_ts)?;
         if ranges.hull.is_some() || other_ranges.hull.is_some() {
             // Whatever is written into the ranges after their validation must not commit earlier.
-            self.observe_ts(props.min_commit_ts.prev().max(props.for_update_ts)).await?;
+            scheduler.timestamps().observe_ts(props.min_commit_ts.prev().max(props.for_update_ts)).await?;
         }
         let (mut latched, outcome, records) = loop {
             let keys = mutations.iter().map(|m| &m.key);
             let mut latched = if is_pipelined {
-                self.start_pipelined(&ctx, keys, true).await?
+                scheduler.start_pipelined(&ctx, keys, true).await?
             } else {
-                self.start_with_range_locks(&ctx, keys, &ranges).await?
+                scheduler.start_with_range_locks(&ctx, keys, &ranges).await?
             };
             if props.kind != CommitKind::TwoPhase {
-                self.sync_max_ts(&latched).await?;
+                scheduler.timestamps().sync_max_ts(latched.snapshot()).await?;
             }
-            let outcome = self.try_prewrite(&mut latched, &mut props, &mutations, (&ranges, &other_ranges));
+            let outcome =
+                try_prewrite(scheduler, &mut latched, &mut props, &mutations, (&ranges, &other_ranges));
             latched.reader.memory().check_current()?;
             let records = match &outcome {
                 Ok(PrewriteOutcome::Prewritten(txn, ..))
@@ -88,13 +92,15 @@ impl Scheduler {
             break (latched, outcome?, records);
         };
         if is_small {
-            self.on_write_misses(&ctx, latched.reader.take_cache_misses());
+            // A cached gap tells later inserts that their keys are absent.
+            scheduler.cache_filler().on_misses(&ctx, latched.reader.take_cache_misses(), MissKind::Write);
         }
         let mut response = PrewriteResponse::default();
         match outcome {
             PrewriteOutcome::Prewritten(txn, in_flight, min_commit_ts) => {
                 test_assert!(
-                    in_flight.is_empty() || !self.has_resolved(&latched, min_commit_ts),
+                    in_flight.is_empty()
+                        || !scheduler.resolver().has_resolved(latched.snapshot(), min_commit_ts),
                     "transaction {} may commit at the resolved timestamp {min_commit_ts}",
                     props.start_ts
                 );
@@ -103,9 +109,9 @@ impl Scheduler {
                 }
                 match records {
                     Some(records) => {
-                        Box::pin(self.finish_pipelined(&ctx, latched, (txn, records), in_flight)).await?
+                        Box::pin(scheduler.finish_pipelined(&ctx, latched, (txn, records), in_flight)).await?
                     }
-                    None => self.finish(&ctx, latched, txn, Some(in_flight)).await?,
+                    None => scheduler.finish(&ctx, latched, txn, Some(in_flight)).await?,
                 }
                 if props.kind == CommitKind::OnePhase {
                     response.one_pc_commit_ts = min_commit_ts.0;
@@ -119,7 +125,7 @@ impl Scheduler {
                 response.min_commit_ts = commit_ts.0;
                 if props.kind == CommitKind::OnePhase {
                     response.one_pc_commit_ts = commit_ts.0;
-                    self.release_ranges(latched.reader.memory(), &ranges);
+                    scheduler.range_locks().release_ranges(latched.reader.memory(), &ranges);
                 }
             }
             PrewriteOutcome::Locked(errors) => response.errors = errors,
@@ -128,100 +134,99 @@ impl Scheduler {
             }
         }
         Ok(response)
-    }
+    })
+}
 
-    /// Prewrites all keys, falling back to two-phase commit if necessary, and validates the range locks of a
-    /// one-phase commit. The locks in other regions can be validated only if this store still holds them.
-    fn try_prewrite(
-        &self,
-        latched: &mut LatchedCommand,
-        props: &mut PrewriteProps,
-        mutations: &[Mutation],
-        (ranges, other_ranges): (&RangeLocks, &RangeLocks),
-    ) -> Result<PrewriteOutcome> {
-        let mut outcome = self.prewrite_all(&mut latched.reader, props, mutations)?;
-        // The commit timestamp is already chosen, so a lock that expires after these checks has done its job.
-        if props.kind == CommitKind::OnePhase
-            && matches!(outcome, PrewriteOutcome::Prewritten(..))
-            && !self.holds_range_locks(other_ranges)
-        {
-            outcome = PrewriteOutcome::FallBack;
-        }
-        if matches!(outcome, PrewriteOutcome::FallBack) {
-            props.kind = CommitKind::TwoPhase;
-            outcome = self.prewrite_all(&mut latched.reader, props, mutations)?;
-        }
-        if let (Some(hull), PrewriteOutcome::Prewritten(..)) = (&ranges.hull, &outcome)
-            && props.kind == CommitKind::OnePhase
-        {
-            latched.check_range(hull)?;
-            ranges.validate(latched)?;
-        }
-        Ok(outcome)
+/// Prewrites all keys, falling back to two-phase commit if necessary, and validates the range locks of a
+/// one-phase commit. The locks in other regions can be validated only if this store still holds them.
+fn try_prewrite(
+    scheduler: &Scheduler,
+    latched: &mut LatchedCommand,
+    props: &mut PrewriteProps,
+    mutations: &[Mutation],
+    (ranges, other_ranges): (&RangeLocks, &RangeLocks),
+) -> Result<PrewriteOutcome> {
+    let mut outcome = prewrite_all(scheduler, &mut latched.reader, props, mutations)?;
+    // The commit timestamp is already chosen, so a lock that expires after these checks has done its job.
+    if props.kind == CommitKind::OnePhase
+        && matches!(outcome, PrewriteOutcome::Prewritten(..))
+        && !scheduler.range_locks().holds_range_locks(other_ranges)
+    {
+        outcome = PrewriteOutcome::FallBack;
     }
+    if matches!(outcome, PrewriteOutcome::FallBack) {
+        props.kind = CommitKind::TwoPhase;
+        outcome = prewrite_all(scheduler, &mut latched.reader, props, mutations)?;
+    }
+    if let (Some(hull), PrewriteOutcome::Prewritten(..)) = (&ranges.hull, &outcome)
+        && props.kind == CommitKind::OnePhase
+    {
+        latched.check_range(hull)?;
+        ranges.validate(latched)?;
+    }
+    Ok(outcome)
+}
 
-    fn prewrite_all(
-        &self,
-        reader: &mut CommandReader,
-        props: &PrewriteProps,
-        mutations: &[Mutation],
-    ) -> Result<PrewriteOutcome> {
-        let mut txn = MvccTxn::with_capacity(mutations.len());
-        let mut in_flight = self.concurrency().in_flight();
-        let mut one_phase: Vec<OnePhaseLock> =
-            Vec::with_capacity(if props.kind == CommitKind::OnePhase { mutations.len() } else { 0 });
-        let mut min_commit_ts = Timestamp::ZERO;
-        let mut locked = Vec::new();
-        let mut duplicate = None;
-        // Handle shared locks last, because a batch without the primary key learns of its commit only from the others.
-        let exclusive = mutations.iter().filter(|m| !m.is_shared());
-        for mutation in exclusive.chain(mutations.iter().filter(|m| m.is_shared())) {
-            let mut out =
-                PrewriteOutput { txn: &mut txn, in_flight: &mut in_flight, one_phase: &mut one_phase };
-            let error = match prewrite(&mut out, reader, props, mutation) {
-                Ok(ts) => {
-                    min_commit_ts = min_commit_ts.max(ts);
-                    continue;
-                }
-                Err(error) => error,
-            };
-            if may_be_committed(&error)
-                && let Some(commit_ts) = recorded_commit(reader, props, mutations, mutation)?
-            {
-                return Ok(PrewriteOutcome::Committed(commit_ts));
+fn prewrite_all(
+    scheduler: &Scheduler,
+    reader: &mut CommandReader,
+    props: &PrewriteProps,
+    mutations: &[Mutation],
+) -> Result<PrewriteOutcome> {
+    let mut txn = MvccTxn::with_capacity(mutations.len());
+    let mut in_flight = scheduler.concurrency().in_flight();
+    let mut one_phase: Vec<OnePhaseLock> =
+        Vec::with_capacity(if props.kind == CommitKind::OnePhase { mutations.len() } else { 0 });
+    let mut min_commit_ts = Timestamp::ZERO;
+    let mut locked = Vec::new();
+    let mut duplicate = None;
+    // Handle shared locks last, because a batch without the primary key learns of its commit only from the others.
+    let exclusive = mutations.iter().filter(|m| !m.is_shared());
+    for mutation in exclusive.chain(mutations.iter().filter(|m| m.is_shared())) {
+        let mut out = PrewriteOutput { txn: &mut txn, in_flight: &mut in_flight, one_phase: &mut one_phase };
+        let error = match actions::prewrite::prewrite(&mut out, reader, props, mutation) {
+            Ok(ts) => {
+                min_commit_ts = min_commit_ts.max(ts);
+                continue;
             }
-            match error {
-                e if e.lock_info().is_some() => locked.push(e.split()?),
-                Error::CommitTsTooLarge { .. } if props.kind != CommitKind::TwoPhase => {
-                    return Ok(PrewriteOutcome::FallBack);
-                }
-                // Locks take precedence, because their owners may yet change which key is the duplicate.
-                e @ Error::AlreadyExists { .. } => duplicate = duplicate.or(Some(e)),
-                e => return Err(e),
-            }
+            Err(error) => error,
+        };
+        if may_be_committed(&error)
+            && let Some(commit_ts) = recorded_commit(reader, props, mutations, mutation)?
+        {
+            return Ok(PrewriteOutcome::Committed(commit_ts));
         }
-        let is_latched = |key: &Key| mutations.iter().any(|mutation| mutation.key == *key);
-        validate_pending_versions(reader, &props.pending_versions, props.start_ts, is_latched)?;
-        if !locked.is_empty() {
-            return Ok(PrewriteOutcome::Locked(locked));
-        }
-        if let Some(error) = duplicate {
-            return Err(error);
-        }
-        if props.kind == CommitKind::OnePhase {
-            // Without any lock there is nothing to order, so any timestamp above `start_ts` is valid.
-            min_commit_ts = min_commit_ts.max(props.start_ts.next());
-            if !commit_one_phase(&mut txn, reader, one_phase, min_commit_ts)? {
+        match error {
+            e if e.lock_info().is_some() => locked.push(e.split()?),
+            Error::CommitTsTooLarge { .. } if props.kind != CommitKind::TwoPhase => {
                 return Ok(PrewriteOutcome::FallBack);
             }
+            // Locks take precedence, because their owners may yet change which key is the duplicate.
+            e @ Error::AlreadyExists { .. } => duplicate = duplicate.or(Some(e)),
+            e => return Err(e),
         }
-        // Recovery derives the commit timestamp from the locks, so a retry must not report more than they hold.
-        if props.kind == CommitKind::Async && min_commit_ts.is_zero() {
-            // Existence checks leave no lock, but returning zero would signal a fallback to two-phase commit.
-            min_commit_ts = props.start_ts.next();
-        }
-        Ok(PrewriteOutcome::Prewritten(txn, in_flight, min_commit_ts))
     }
+    let is_latched = |key: &Key| mutations.iter().any(|mutation| mutation.key == *key);
+    validate_pending_versions(reader, &props.pending_versions, props.start_ts, is_latched)?;
+    if !locked.is_empty() {
+        return Ok(PrewriteOutcome::Locked(locked));
+    }
+    if let Some(error) = duplicate {
+        return Err(error);
+    }
+    if props.kind == CommitKind::OnePhase {
+        // Without any lock there is nothing to order, so any timestamp above `start_ts` is valid.
+        min_commit_ts = min_commit_ts.max(props.start_ts.next());
+        if !commit_one_phase(&mut txn, reader, one_phase, min_commit_ts)? {
+            return Ok(PrewriteOutcome::FallBack);
+        }
+    }
+    // Recovery derives the commit timestamp from the locks, so a retry must not report more than they hold.
+    if props.kind == CommitKind::Async && min_commit_ts.is_zero() {
+        // Existence checks leave no lock, but returning zero would signal a fallback to two-phase commit.
+        min_commit_ts = props.start_ts.next();
+    }
+    Ok(PrewriteOutcome::Prewritten(txn, in_flight, min_commit_ts))
 }
 
 /// Returns the commit timestamp if the transaction has committed the key of the `failed` mutation. Later holders replace

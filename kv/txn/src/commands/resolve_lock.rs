@@ -7,12 +7,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CommandPri, Context, ResolveLockRequest, ResolveLockResponse};
 
 use super::{check_commit_ts, keys};
+use crate::actions;
 use crate::actions::reader::LockPage;
-use crate::actions::resolve_lock::{resolve_found_lock, resolve_lock};
+use crate::actions::resolve_lock::resolve_found_lock;
 use crate::error::Result;
 use crate::mvcc::key::Key;
 use crate::scheduler::Scheduler;
@@ -26,23 +28,26 @@ const BATCHES_MAX: usize = 8;
 /// The commit timestamps of transactions by their start timestamps. Zero stands for a rollback.
 type Statuses = HashMap<Timestamp, Timestamp>;
 
-impl Scheduler {
-    /// Commits or rolls back the locks of transactions whose status is known, on the given keys, in one page
-    /// of the region or in all of it. That may take many writes, so a request that fails may have resolved some of the locks.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a commit timestamp is invalid, or on a region or storage error.
-    pub async fn resolve_lock(&self, req: &ResolveLockRequest) -> Result<ResolveLockResponse> {
-        self.resolve_lock_where(req, |_| true).await
-    }
+/// Commits or rolls back the locks of transactions whose status is known, on the given keys, in one page
+/// of the region or in all of it. That may take many writes, so a request that fails may have resolved some of the locks.
+///
+/// # Errors
+///
+/// Fails if a commit timestamp is invalid, or on a region or storage error.
+pub fn resolve_lock<'a>(
+    scheduler: &'a Scheduler,
+    req: &'a ResolveLockRequest,
+) -> BoxFuture<'a, Result<ResolveLockResponse>> {
+    resolve_lock_where(scheduler, req, |_| true)
+}
 
-    /// Like `resolve_lock`, but a request without keys covers only the keys that pass `filter`.
-    pub async fn resolve_lock_where(
-        &self,
-        req: &ResolveLockRequest,
-        filter: fn(&[u8]) -> bool,
-    ) -> Result<ResolveLockResponse> {
+/// Like `resolve_lock`, but a request without keys covers only the keys that pass `filter`.
+pub fn resolve_lock_where<'a>(
+    scheduler: &'a Scheduler,
+    req: &'a ResolveLockRequest,
+    filter: fn(&[u8]) -> bool,
+) -> BoxFuture<'a, Result<ResolveLockResponse>> {
+    Box::pin(async move {
         let ctx = req.context.clone().unwrap_or_default();
         let statuses: Statuses = if req.start_version == 0 {
             req.txn_infos.iter().map(|t| (Timestamp(t.txn), Timestamp(t.status))).collect()
@@ -54,14 +59,20 @@ impl Scheduler {
         }
         // As with any rollback, no later commit may use the `start_ts` as its timestamp.
         for start_ts in statuses.keys() {
-            self.observe_ts(*start_ts).await?;
+            scheduler.timestamps().observe_ts(*start_ts).await?;
         }
         let start_ts = Timestamp(req.start_version);
         if !req.keys.is_empty() && !start_ts.is_zero() {
             for concurrent in keys(&req.keys).chunks(BATCHES_MAX * BATCH_KEYS_MAX) {
                 let mut writes = Vec::new();
                 for batch in concurrent.chunks(BATCH_KEYS_MAX) {
-                    writes.push(self.resolve_keys(&ctx, batch, start_ts, Timestamp(req.commit_version)));
+                    writes.push(resolve_keys(
+                        scheduler,
+                        &ctx,
+                        batch,
+                        start_ts,
+                        Timestamp(req.commit_version),
+                    ));
                 }
                 futures::future::try_join_all(writes).await?;
             }
@@ -70,15 +81,15 @@ impl Scheduler {
         let statuses = Arc::new(statuses);
         let mut start = req.page_start.as_deref().unwrap_or_default().to_vec();
         loop {
-            let _turn = self.resolution_turn(ctx.region_id(), start_ts).await;
-            let LockPage { locks, rest } = self.find_page(&ctx, start, Arc::clone(&statuses)).await?;
+            let _turn = scheduler.resolution_turn(ctx.region_id(), start_ts).await;
+            let LockPage { locks, rest } = find_page(scheduler, &ctx, start, Arc::clone(&statuses)).await?;
             // The start of the next page reveals the last key of this one.
             let may_stop = req.page_start.is_some() && locks.last().is_some_and(|(key, _)| filter(key.raw()));
             let found: Vec<Key> =
                 locks.into_iter().map(|(key, _)| key).filter(|key| filter(key.raw())).collect();
             let mut writes = Vec::new();
             for batch in found.chunks(BATCH_KEYS_MAX) {
-                writes.push(self.resolve_adjacent_keys(&ctx, batch, &statuses));
+                writes.push(resolve_adjacent_keys(scheduler, &ctx, batch, &statuses));
             }
             futures::future::try_join_all(writes).await?;
             match rest {
@@ -91,33 +102,48 @@ impl Scheduler {
                 }
             }
         }
-    }
+    })
+}
 
-    /// Returns the first locks of the transactions from the encoded bound `start` on.
-    async fn find_page(&self, ctx: &Context, start: Vec<u8>, statuses: Arc<Statuses>) -> Result<LockPage> {
-        let reader = self.unlatched_reader(ctx).await?;
-        let find = move || reader.lock_page(&start, |lock| statuses.contains_key(&lock.start_ts));
-        run_blocking(CommandPri::Normal, find).await?
-    }
+/// Returns the first locks of the transactions from the encoded bound `start` on.
+async fn find_page(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    start: Vec<u8>,
+    statuses: Arc<Statuses>,
+) -> Result<LockPage> {
+    let reader = scheduler.unlatched_reader(ctx).await?;
+    let find = move || reader.lock_page(&start, |lock| statuses.contains_key(&lock.start_ts));
+    run_blocking(CommandPri::Normal, find).await?
+}
 
-    async fn resolve_keys(
-        &self,
-        ctx: &Context,
-        keys: &[Key],
-        start_ts: Timestamp,
-        commit_ts: Timestamp,
-    ) -> Result<()> {
-        self.run(ctx, keys, |txn, reader| {
-            keys.iter().try_for_each(|key| resolve_lock(txn, reader, key, start_ts, commit_ts))
+async fn resolve_keys(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    keys: &[Key],
+    start_ts: Timestamp,
+    commit_ts: Timestamp,
+) -> Result<()> {
+    scheduler
+        .run(ctx, keys, |txn, reader| {
+            keys.iter().try_for_each(|key| {
+                actions::resolve_lock::resolve_lock(txn, reader, key, start_ts, commit_ts)
+            })
         })
         .await
-    }
+}
 
-    /// Resolves the locks on some sorted keys of a page. It reads them again with one scan, instead of a lookup for each.
-    async fn resolve_adjacent_keys(&self, ctx: &Context, keys: &[Key], statuses: &Statuses) -> Result<()> {
-        let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(()) };
-        let end = [last.encoded(), &[0]].concat();
-        self.run(ctx, keys, |txn, reader| {
+/// Resolves the locks on some sorted keys of a page. It reads them again with one scan, instead of a lookup for each.
+async fn resolve_adjacent_keys(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    keys: &[Key],
+    statuses: &Statuses,
+) -> Result<()> {
+    let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(()) };
+    let end = [last.encoded(), &[0]].concat();
+    scheduler
+        .run(ctx, keys, |txn, reader| {
             let locks =
                 reader.find_locks(first.encoded(), &end, 0, |lock| statuses.contains_key(&lock.start_ts))?;
             for (key, found) in locks {
@@ -129,5 +155,4 @@ impl Scheduler {
             Ok(())
         })
         .await
-    }
 }

@@ -1,5 +1,6 @@
 //! The `KvUpdateLocks` command.
 
+use futures::future::BoxFuture;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::update_locks_request::Action;
 use rutile_proto::kvrpcpb::{UpdateLocksRequest, UpdateLocksResponse};
@@ -12,21 +13,24 @@ use crate::mvcc::txn::MvccTxn;
 use crate::scheduler::Scheduler;
 use crate::scheduler::locking::RangeLocks;
 
-impl Scheduler {
-    /// Releases, validates, renews or evicts a transaction's key locks and range locks in one region.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `LockLost` if the validation fails, or on a region or storage error.
-    pub async fn update_locks(&self, req: &UpdateLocksRequest) -> Result<UpdateLocksResponse> {
+/// Releases, validates, renews or evicts a transaction's key locks and range locks in one region.
+///
+/// # Errors
+///
+/// Fails with `LockLost` if the validation fails, or on a region or storage error.
+pub fn update_locks<'a>(
+    scheduler: &'a Scheduler,
+    req: &'a UpdateLocksRequest,
+) -> BoxFuture<'a, Result<UpdateLocksResponse>> {
+    Box::pin(async move {
         let ctx = req.context.clone().unwrap_or_default();
         let start_ts = Timestamp(req.start_version);
         let action = Action::try_from(req.action).map_err(|e| Error::InvalidRequest(e.to_string()))?;
         let keys = keys(&req.keys);
         let ranges = RangeLocks::new(start_ts, &req.range_locks);
         // Whatever is written after this request commits later, even if the locks are gone by then.
-        self.observe_ts(Timestamp(req.commit_version)).await?;
-        let mut latched = self.start_with_range_locks(&ctx, keys.iter(), &ranges).await?;
+        scheduler.timestamps().observe_ts(Timestamp(req.commit_version)).await?;
+        let mut latched = scheduler.start_with_range_locks(&ctx, keys.iter(), &ranges).await?;
         validate_pending_versions(&mut latched.reader, &req.pending_versions, start_ts, |key| {
             keys.contains(key)
         })?;
@@ -43,15 +47,15 @@ impl Scheduler {
                 for key in &keys {
                     release_key(&mut txn, &latched.reader, key, start_ts)?;
                 }
-                self.cancel_waits(&keys, &ranges);
+                scheduler.range_locks().cancel_waits(&keys, &ranges);
                 latched.release_on_finish(ranges);
             }
             Action::Renew => latched.reader.memory().renew_ranges(start_ts, req.lock_ttl, ranges.ids()),
-            Action::Evict => self.evict_ranges(latched.reader.memory(), start_ts),
+            Action::Evict => scheduler.range_locks().evict_ranges(latched.reader.memory(), start_ts),
             Action::Validate => {}
         }
         latched.reader.memory().check_current()?;
-        self.finish(&ctx, latched, txn, None).await?;
+        scheduler.finish(&ctx, latched, txn, None).await?;
         validation.map(|()| UpdateLocksResponse::default())
-    }
+    })
 }

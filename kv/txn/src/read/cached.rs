@@ -6,7 +6,7 @@ use rutile_kv_raftstore::{FlowCounter, RegionSnapshot};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Context, IsolationLevel};
 
-use super::replica::ReadScope;
+use super::replica::{ReadScope, begin_replica_read, begin_scoped_read};
 use crate::cache_fill::MissKind;
 use crate::error::Result;
 use crate::metrics;
@@ -117,57 +117,44 @@ fn count(is_hit: bool) {
     counter.inc();
 }
 
-impl Scheduler {
-    /// Starts a read that the cache may serve. Returns `None` if the read's options rule out the cache.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an in-flight lock blocks the read, the read timestamp is rejected, or the read index is not applied.
-    pub async fn begin_cached_read(
-        &self,
-        ctx: &Context,
-        options: &ReadOptions,
-        scope: ReadScope<'_>,
-    ) -> Result<Option<CachedRead>> {
-        let is_cacheable = !ctx.stale_read
-            && (!ctx.replica_read || ctx.read_index.is_some())
-            && !options.skip_cache
-            && options.isolation == IsolationLevel::Si;
-        if !is_cacheable {
-            return Ok(None);
-        }
-        let Some(cache) = self.version_caches().get(ctx.region_id()) else {
-            return Ok(Some(CachedRead { cache: None, missed: Vec::new() }));
-        };
-        match &ctx.read_index {
-            Some(read_index) => self.begin_replica_read(ctx, read_index, options.ts).await?,
-            None => self.begin_scoped_read(options, scope).await?,
-        }
-        let flow = self.raft().check_cached_read(ctx, &*cache);
-        Ok(Some(CachedRead { cache: flow.map(|flow| (cache.view(ctx), flow)), missed: Vec::new() }))
+/// Starts a read that the cache may serve. Returns `None` if the read's options rule out the cache.
+///
+/// # Errors
+///
+/// Fails if an in-flight lock blocks the read, the read timestamp is rejected, or the read index is not applied.
+pub async fn begin_cached_read(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    options: &ReadOptions,
+    scope: ReadScope<'_>,
+) -> Result<Option<CachedRead>> {
+    let is_cacheable = !ctx.stale_read
+        && (!ctx.replica_read || ctx.read_index.is_some())
+        && !options.skip_cache
+        && options.isolation == IsolationLevel::Si;
+    if !is_cacheable {
+        return Ok(None);
     }
+    let Some(cache) = scheduler.version_caches().get(ctx.region_id()) else {
+        return Ok(Some(CachedRead { cache: None, missed: Vec::new() }));
+    };
+    match &ctx.read_index {
+        Some(read_index) => begin_replica_read(scheduler, ctx, read_index, options.ts).await?,
+        None => begin_scoped_read(scheduler, options, scope).await?,
+    }
+    let flow = scheduler.raft().check_cached_read(ctx, &*cache);
+    Ok(Some(CachedRead { cache: flow.map(|flow| (cache.view(ctx), flow)), missed: Vec::new() }))
+}
 
-    /// Returns a loader for the keys of a lock request. The snapshot must be taken afterwards.
-    #[must_use]
-    pub fn row_loader(&self, ctx: &Context, key_count: usize) -> Option<RowLoader> {
-        let cache = self.version_caches().get(ctx.region_id()).filter(|_| key_count <= LOADED_ROWS_MAX)?;
-        self.raft().check_cached_read(ctx, &*cache)?;
-        RowLoader::new(cache.view(ctx))
-    }
+/// Returns a loader for the keys of a lock request. The snapshot must be taken afterwards.
+#[must_use]
+pub fn row_loader(scheduler: &Scheduler, ctx: &Context, key_count: usize) -> Option<RowLoader> {
+    let cache = scheduler.version_caches().get(ctx.region_id()).filter(|_| key_count <= LOADED_ROWS_MAX)?;
+    scheduler.raft().check_cached_read(ctx, &*cache)?;
+    RowLoader::new(cache.view(ctx))
+}
 
-    /// Has the cache filled after a read that missed, so that nearby reads can hit.
-    pub fn fill_cache(&self, ctx: &Context, read: Option<CachedRead>, kind: MissKind) {
-        self.on_misses(ctx, read.map(|read| read.missed).unwrap_or_default(), kind);
-    }
-
-    /// Has the cache filled around encoded keys that a write command had to look up in the engine. A cached gap tells
-    /// later inserts that their keys are absent.
-    pub fn on_write_misses(&self, ctx: &Context, keys: Vec<Vec<u8>>) {
-        self.on_misses(ctx, keys, MissKind::Write);
-    }
-
-    /// Has the cache filled around the encoded keys that a request has missed, if that is worth its cost.
-    pub fn on_misses(&self, ctx: &Context, keys: Vec<Vec<u8>>, kind: MissKind) {
-        self.cache_filler().on_misses(ctx, keys, kind);
-    }
+/// Has the cache filled after a read that missed, so that nearby reads can hit.
+pub fn fill_cache(scheduler: &Scheduler, ctx: &Context, read: Option<CachedRead>, kind: MissKind) {
+    scheduler.cache_filler().on_misses(ctx, read.map(|read| read.missed).unwrap_or_default(), kind);
 }

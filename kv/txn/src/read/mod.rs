@@ -2,7 +2,7 @@
 //! or a follower.
 
 pub mod cached;
-mod peek;
+pub mod peek;
 pub mod replica;
 
 use std::time::Duration;
@@ -34,44 +34,42 @@ fn ignored_locks(options: &ReadOptions) -> Vec<u64> {
     options.bypass_locks.iter().chain(&options.access_locks).copied().collect()
 }
 
-impl Scheduler {
-    /// Prepares a read: raises `max_ts` so that later commits are ordered after it, and waits for in-flight
-    /// writes that it must see.
-    pub(super) async fn begin_read(&self, keys: &[Key], options: &ReadOptions) -> Result<()> {
-        self.observe_ts(options.ts).await?;
-        if !checks_in_flight_locks(options) {
-            return Ok(());
-        }
-        let bypass = &options.bypass_locks;
-        for key in keys {
-            let Some(info) = self.concurrency().blocking_lock(key, options.ts, bypass) else { continue };
-            let released = self.concurrency().wait_released(key, options.ts, bypass);
-            if tokio::time::timeout(IN_FLIGHT_WAIT_TIMEOUT, released).await.is_err() {
-                return Err(Error::locked(info));
-            }
-        }
-        Ok(())
+/// Prepares a read: raises `max_ts` so that later commits are ordered after it, and waits for in-flight
+/// writes that it must see.
+pub(super) async fn begin_read(scheduler: &Scheduler, keys: &[Key], options: &ReadOptions) -> Result<()> {
+    scheduler.timestamps().observe_ts(options.ts).await?;
+    if !checks_in_flight_locks(options) {
+        return Ok(());
     }
+    let bypass = &options.bypass_locks;
+    for key in keys {
+        let Some(info) = scheduler.concurrency().blocking_lock(key, options.ts, bypass) else { continue };
+        let released = scheduler.concurrency().wait_released(key, options.ts, bypass);
+        if tokio::time::timeout(IN_FLIGHT_WAIT_TIMEOUT, released).await.is_err() {
+            return Err(Error::locked(info));
+        }
+    }
+    Ok(())
+}
 
-    /// Like `begin_read`, for the encoded key range `[lower, upper)`.
-    pub(super) async fn begin_range_read(
-        &self,
-        lower: &[u8],
-        upper: &[u8],
-        options: &ReadOptions,
-    ) -> Result<()> {
-        self.observe_ts(options.ts).await?;
-        if !checks_in_flight_locks(options) {
-            return Ok(());
-        }
-        let ignored = ignored_locks(options);
-        let concurrency = self.concurrency();
-        while let Some((key, info)) = concurrency.blocking_lock_in_range(lower, upper, options.ts, &ignored) {
-            let released = concurrency.wait_released(&key, options.ts, &ignored);
-            if tokio::time::timeout(IN_FLIGHT_WAIT_TIMEOUT, released).await.is_err() {
-                return Err(Error::locked(info));
-            }
-        }
-        Ok(())
+/// Like `begin_read`, for the encoded key range `[lower, upper)`.
+pub(super) async fn begin_range_read(
+    scheduler: &Scheduler,
+    lower: &[u8],
+    upper: &[u8],
+    options: &ReadOptions,
+) -> Result<()> {
+    scheduler.timestamps().observe_ts(options.ts).await?;
+    if !checks_in_flight_locks(options) {
+        return Ok(());
     }
+    let ignored = ignored_locks(options);
+    let concurrency = scheduler.concurrency();
+    while let Some((key, info)) = concurrency.blocking_lock_in_range(lower, upper, options.ts, &ignored) {
+        let released = concurrency.wait_released(&key, options.ts, &ignored);
+        if tokio::time::timeout(IN_FLIGHT_WAIT_TIMEOUT, released).await.is_err() {
+            return Err(Error::locked(info));
+        }
+    }
+    Ok(())
 }

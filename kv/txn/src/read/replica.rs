@@ -21,7 +21,7 @@ use rutile_proto::kvrpcpb::{
 };
 use rutile_proto::liveness::STALL_SUSPECTED;
 
-use super::encoded_bound;
+use super::{begin_range_read, begin_read, encoded_bound};
 use crate::error::{Error, Result};
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
@@ -70,203 +70,206 @@ fn not_ready(region_id: RegionId, reason: impl Into<String>) -> Error {
     errorpb::Error { message: reason, read_index_not_ready, ..errorpb::Error::default() }.into()
 }
 
-impl Scheduler {
-    /// Returns a snapshot for a read at `options.ts`: a stale, follower or leader read, depending on the
-    /// request and this peer's role.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a region error, if an in-flight lock blocks the read, or if the peer's data is not recent
-    /// enough.
-    pub async fn read_snapshot(
-        &self,
-        ctx: &Context,
-        options: &ReadOptions,
-        scope: ReadScope<'_>,
-    ) -> Result<RegionSnapshot> {
-        if (ctx.stale_read || ctx.replica_read) && self.raft().is_stalled() {
-            return Err(region_error::server_is_busy("the store's disk does not respond").into());
-        }
-        if ctx.stale_read {
-            return self.stale_snapshot(ctx, options.ts);
-        }
-        if let Some(read_index) = &ctx.read_index {
-            self.begin_replica_read(ctx, read_index, options.ts).await?;
-            return Ok(self.raft().local_snapshot(ctx)?);
-        }
-        if ctx.replica_read
-            && let Some(state) = self.raft().peer_status(ctx.region_id())
-            && !state.is_leader
-        {
-            return Box::pin(self.replica_snapshot(ctx, options, &scope, &state)).await;
-        }
-        self.begin_scoped_read(options, scope).await?;
-        self.snapshot(ctx).await
+/// Returns a snapshot for a read at `options.ts`: a stale, follower or leader read, depending on the
+/// request and this peer's role.
+///
+/// # Errors
+///
+/// Fails on a region error, if an in-flight lock blocks the read, or if the peer's data is not recent
+/// enough.
+pub async fn read_snapshot(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    options: &ReadOptions,
+    scope: ReadScope<'_>,
+) -> Result<RegionSnapshot> {
+    if (ctx.stale_read || ctx.replica_read) && scheduler.raft().is_stalled() {
+        return Err(region_error::server_is_busy("the store's disk does not respond").into());
     }
-
-    /// Performs the leader's checks before a read; see `Scheduler::begin_read`.
-    pub(crate) async fn begin_scoped_read(&self, options: &ReadOptions, scope: ReadScope<'_>) -> Result<()> {
-        match scope {
-            ReadScope::Keys(keys) => self.begin_read(keys, options).await,
-            ReadScope::Range(start, end) => {
-                self.begin_range_read(&encoded_bound(start), &encoded_bound(end), options).await
-            }
-        }
+    if ctx.stale_read {
+        return scheduler.resolver().stale_snapshot(ctx, options.ts);
     }
-
-    /// Checks that a read index covers a read at `ts`, and waits until it is applied. The caller must validate the
-    /// request's epoch afterwards.
-    pub(crate) async fn begin_replica_read(
-        &self,
-        ctx: &Context,
-        read_index: &RegionReadIndex,
-        ts: Timestamp,
-    ) -> Result<()> {
-        let covers_read = read_index.region_id == ctx.region_id
-            && read_index.epoch_version == ctx.region_epoch.unwrap_or_default().version
-            && ts.0 <= read_index.ts;
-        if !covers_read {
-            return Err(not_ready(ctx.region_id(), "the read index does not cover the read"));
-        }
-        self.catch_up(read_index.region_id(), read_index.index, read_index.term).await
+    if let Some(read_index) = &ctx.read_index {
+        begin_replica_read(scheduler, ctx, read_index, options.ts).await?;
+        return Ok(scheduler.raft().local_snapshot(ctx)?);
     }
+    if ctx.replica_read
+        && let Some(state) = scheduler.raft().peer_status(ctx.region_id())
+        && !state.is_leader
+    {
+        return Box::pin(replica_snapshot(scheduler, ctx, options, &scope, &state)).await;
+    }
+    begin_scoped_read(scheduler, options, scope).await?;
+    scheduler.snapshot(ctx).await
+}
 
-    /// Waits until the local peer of a region has applied a read index, whose entry has `term`.
-    ///
-    /// # Errors
-    ///
-    /// Fails with a region error if there is no such peer, it lags behind, or the store's disk seems to hang.
-    pub async fn catch_up(&self, region_id: RegionId, index: u64, term: u64) -> Result<()> {
-        if self.raft().stalled_for() >= STALL_SUSPECTED {
-            return Err(region_error::server_is_busy("the store's disk does not respond").into());
-        }
-        if self.raft().peer_status(region_id).is_some_and(|state| state.applied_index >= index) {
-            return Ok(());
-        }
-        let caught_up = self.raft().catch_up(region_id, index, term);
-        match Box::pin(tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up)).await {
-            Ok(result) => Ok(result?),
-            Err(_) => Err(not_ready(region_id, "this peer lags behind")),
+/// Performs the leader's checks before a read; see [`begin_read`].
+pub(crate) async fn begin_scoped_read(
+    scheduler: &Scheduler,
+    options: &ReadOptions,
+    scope: ReadScope<'_>,
+) -> Result<()> {
+    match scope {
+        ReadScope::Keys(keys) => begin_read(scheduler, keys, options).await,
+        ReadScope::Range(start, end) => {
+            begin_range_read(scheduler, &encoded_bound(start), &encoded_bound(end), options).await
         }
     }
+}
 
-    /// Returns a follower's snapshot for a read that has no read index.
-    async fn replica_snapshot(
-        &self,
-        ctx: &Context,
-        options: &ReadOptions,
-        scope: &ReadScope<'_>,
-        state: &PeerStatus,
-    ) -> Result<RegionSnapshot> {
-        let region_id = ctx.region_id();
-        // Reject invalid requests before contacting the leader.
-        self.raft().check(ctx)?;
-        let leader = state.leader.ok_or_else(|| region_error::not_leader(region_id, None))?;
-        if options.ts == Timestamp::MAX {
-            // It could return a write that this peer has applied before its leader, and that a later read there misses.
-            return Err(region_error::not_leader(region_id, Some(leader)).into());
-        }
-        let request = ReadIndexRequest {
-            context: Some(Context {
-                region_id: region_id.get(),
-                region_epoch: ctx.region_epoch,
-                peer: Some(leader),
-                isolation_level: ctx.isolation_level,
-                resolved_locks: ctx.resolved_locks.clone(),
-                committed_locks: ctx.committed_locks.clone(),
-                ..Context::default()
-            }),
-            start_ts: options.ts.0,
-            ranges: scope.ranges(),
-        };
-        let store_rpc =
-            self.store_rpc().ok_or_else(|| not_ready(region_id, "no connection to the leader"))?;
-        let result =
-            tokio::time::timeout(READ_INDEX_TIMEOUT, store_rpc.read_index(leader.store_id(), request)).await;
-        let response = match result {
-            Ok(Ok(reply)) => reply,
-            failed => {
-                let reason = failed.map_or_else(|_| "timed out".to_owned(), |f| f.err().unwrap_or_default());
-                // The leader may be down. Trigger a `not_leader` rejection, which wakes a hibernating peer.
-                let _ = self.raft().check(&Context { replica_read: false, ..ctx.clone() });
-                return Err(not_ready(region_id, format!("the leader is not responding: {reason}")));
-            }
-        };
-        if let Some(error) = response.region_error {
-            return Err(error.into());
-        }
-        if let Some(lock) = response.locked {
-            return Err(Error::locked(lock));
-        }
-        self.catch_up(region_id, response.read_index, response.term).await?;
-        Ok(self.raft().local_snapshot(ctx)?)
+/// Checks that a read index covers a read at `ts`, and waits until it is applied. The caller must validate the
+/// request's epoch afterwards.
+pub(crate) async fn begin_replica_read(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    read_index: &RegionReadIndex,
+    ts: Timestamp,
+) -> Result<()> {
+    let covers_read = read_index.region_id == ctx.region_id
+        && read_index.epoch_version == ctx.region_epoch.unwrap_or_default().version
+        && ts.0 <= read_index.ts;
+    if !covers_read {
+        return Err(not_ready(ctx.region_id(), "the read index does not cover the read"));
     }
+    catch_up(scheduler, read_index.region_id(), read_index.index, read_index.term).await
+}
 
-    /// On the leader: returns the index that a follower must apply before serving a read.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a region error or if the read timestamp is rejected. A blocking lock is returned in the
-    /// response.
-    pub async fn read_index(&self, req: &ReadIndexRequest) -> Result<ReadIndexResponse> {
-        let ctx = req.context.clone().unwrap_or_default();
-        let ctx = Context { replica_read: false, stale_read: false, ..ctx };
-        if req.start_ts > 0 {
-            let options = ReadOptions::from_context(&ctx, Timestamp(req.start_ts));
-            // Update `max_ts` and check locks for all ranges before reading the index.
-            for range in &req.ranges {
-                let ready = match only_key(range) {
-                    Some(key) => self.begin_read(&[key], &options).await,
-                    None => {
-                        let start = encoded_bound(&range.start_key);
-                        let end = encoded_bound(&range.end_key);
-                        self.begin_range_read(&start, &end, &options).await
-                    }
-                };
-                if let Err(error) = ready {
-                    let Some(lock) = error.lock_info() else { return Err(error) };
-                    let locked = Some(kvrpcpb::LockInfo::clone(lock));
-                    return Ok(ReadIndexResponse { locked, ..ReadIndexResponse::default() });
+/// Waits until the local peer of a region has applied a read index, whose entry has `term`.
+///
+/// # Errors
+///
+/// Fails with a region error if there is no such peer, it lags behind, or the store's disk seems to hang.
+pub async fn catch_up(scheduler: &Scheduler, region_id: RegionId, index: u64, term: u64) -> Result<()> {
+    if scheduler.raft().stalled_for() >= STALL_SUSPECTED {
+        return Err(region_error::server_is_busy("the store's disk does not respond").into());
+    }
+    if scheduler.raft().peer_status(region_id).is_some_and(|state| state.applied_index >= index) {
+        return Ok(());
+    }
+    let caught_up = scheduler.raft().catch_up(region_id, index, term);
+    match Box::pin(tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up)).await {
+        Ok(result) => Ok(result?),
+        Err(_) => Err(not_ready(region_id, "this peer lags behind")),
+    }
+}
+
+/// Returns a follower's snapshot for a read that has no read index.
+async fn replica_snapshot(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    options: &ReadOptions,
+    scope: &ReadScope<'_>,
+    state: &PeerStatus,
+) -> Result<RegionSnapshot> {
+    let region_id = ctx.region_id();
+    // Reject invalid requests before contacting the leader.
+    scheduler.raft().check(ctx)?;
+    let leader = state.leader.ok_or_else(|| region_error::not_leader(region_id, None))?;
+    if options.ts == Timestamp::MAX {
+        // It could return a write that this peer has applied before its leader, and that a later read there misses.
+        return Err(region_error::not_leader(region_id, Some(leader)).into());
+    }
+    let request = ReadIndexRequest {
+        context: Some(Context {
+            region_id: region_id.get(),
+            region_epoch: ctx.region_epoch,
+            peer: Some(leader),
+            isolation_level: ctx.isolation_level,
+            resolved_locks: ctx.resolved_locks.clone(),
+            committed_locks: ctx.committed_locks.clone(),
+            ..Context::default()
+        }),
+        start_ts: options.ts.0,
+        ranges: scope.ranges(),
+    };
+    let store_rpc =
+        scheduler.store_rpc().ok_or_else(|| not_ready(region_id, "no connection to the leader"))?;
+    let result =
+        tokio::time::timeout(READ_INDEX_TIMEOUT, store_rpc.read_index(leader.store_id(), request)).await;
+    let response = match result {
+        Ok(Ok(reply)) => reply,
+        failed => {
+            let reason = failed.map_or_else(|_| "timed out".to_owned(), |f| f.err().unwrap_or_default());
+            // The leader may be down. Trigger a `not_leader` rejection, which wakes a hibernating peer.
+            let _ = scheduler.raft().check(&Context { replica_read: false, ..ctx.clone() });
+            return Err(not_ready(region_id, format!("the leader is not responding: {reason}")));
+        }
+    };
+    if let Some(error) = response.region_error {
+        return Err(error.into());
+    }
+    if let Some(lock) = response.locked {
+        return Err(Error::locked(lock));
+    }
+    catch_up(scheduler, region_id, response.read_index, response.term).await?;
+    Ok(scheduler.raft().local_snapshot(ctx)?)
+}
+
+/// On the leader: returns the index that a follower must apply before serving a read.
+///
+/// # Errors
+///
+/// Fails on a region error or if the read timestamp is rejected. A blocking lock is returned in the
+/// response.
+pub async fn read_index(scheduler: &Scheduler, req: &ReadIndexRequest) -> Result<ReadIndexResponse> {
+    let ctx = req.context.clone().unwrap_or_default();
+    let ctx = Context { replica_read: false, stale_read: false, ..ctx };
+    if req.start_ts > 0 {
+        let options = ReadOptions::from_context(&ctx, Timestamp(req.start_ts));
+        // Update `max_ts` and check locks for all ranges before reading the index.
+        for range in &req.ranges {
+            let ready = match only_key(range) {
+                Some(key) => begin_read(scheduler, &[key], &options).await,
+                None => {
+                    let start = encoded_bound(&range.start_key);
+                    let end = encoded_bound(&range.end_key);
+                    begin_range_read(scheduler, &start, &end, &options).await
                 }
+            };
+            if let Err(error) = ready {
+                let Some(lock) = error.lock_info() else { return Err(error) };
+                let locked = Some(kvrpcpb::LockInfo::clone(lock));
+                return Ok(ReadIndexResponse { locked, ..ReadIndexResponse::default() });
             }
         }
-        let (read_index, term) = self.last_applied_entry(&ctx).await?;
-        Ok(ReadIndexResponse { read_index, term, ..ReadIndexResponse::default() })
     }
+    let (read_index, term) = last_applied_entry(scheduler, &ctx).await?;
+    Ok(ReadIndexResponse { read_index, term, ..ReadIndexResponse::default() })
+}
 
-    /// On the leader: returns read indexes for whole regions. It omits a region after any error.
-    pub async fn batch_read_index(&self, req: &BatchReadIndexRequest) -> BatchReadIndexResponse {
-        let mut calls = Vec::with_capacity(req.regions.len());
-        for ctx in &req.regions {
-            calls.push(tokio::time::timeout(REGION_TIMEOUT, self.region_read_index(ctx, Timestamp(req.ts))));
-        }
-        let results = futures::future::join_all(calls).await;
-        let indexes = results.into_iter().filter_map(|result| result.ok()?.ok()).collect();
-        BatchReadIndexResponse { indexes, ..BatchReadIndexResponse::default() }
+/// On the leader: returns read indexes for whole regions. It omits a region after any error.
+pub async fn batch_read_index(scheduler: &Scheduler, req: &BatchReadIndexRequest) -> BatchReadIndexResponse {
+    let mut calls = Vec::with_capacity(req.regions.len());
+    for ctx in &req.regions {
+        calls
+            .push(tokio::time::timeout(REGION_TIMEOUT, region_read_index(scheduler, ctx, Timestamp(req.ts))));
     }
+    let results = futures::future::join_all(calls).await;
+    let indexes = results.into_iter().filter_map(|result| result.ok()?.ok()).collect();
+    BatchReadIndexResponse { indexes, ..BatchReadIndexResponse::default() }
+}
 
-    async fn region_read_index(&self, ctx: &Context, ts: Timestamp) -> Result<RegionReadIndex> {
-        if ts == Timestamp::MAX {
-            return Err(Error::InvalidRequest("a read index needs a timestamp".to_owned()));
-        }
-        // Both this check and the snapshot require the request's epoch version, so they see the same range.
-        let (region, _) = self.raft().check(ctx)?;
-        let options = ReadOptions::for_ts(ts);
-        self.begin_range_read(&region.start_key, &region.end_key, &options).await?;
-        let (index, term) = self.last_applied_entry(ctx).await?;
-        self.check_safe_point(ts)?;
-        let epoch_version = region.region_epoch.unwrap_or_default().version;
-        Ok(RegionReadIndex { region_id: region.id, epoch_version, ts: ts.0, index, term })
+async fn region_read_index(scheduler: &Scheduler, ctx: &Context, ts: Timestamp) -> Result<RegionReadIndex> {
+    if ts == Timestamp::MAX {
+        return Err(Error::InvalidRequest("a read index needs a timestamp".to_owned()));
     }
+    // Both this check and the snapshot require the request's epoch version, so they see the same range.
+    let (region, _) = scheduler.raft().check(ctx)?;
+    let options = ReadOptions::for_ts(ts);
+    begin_range_read(scheduler, &region.start_key, &region.end_key, &options).await?;
+    let (index, term) = last_applied_entry(scheduler, ctx).await?;
+    scheduler.timestamps().check_safe_point(ts)?;
+    let epoch_version = region.region_epoch.unwrap_or_default().version;
+    Ok(RegionReadIndex { region_id: region.id, epoch_version, ts: ts.0, index, term })
+}
 
-    /// Confirms the leadership, and returns the index and the term of the last applied entry.
-    async fn last_applied_entry(&self, ctx: &Context) -> Result<(u64, u64)> {
-        let snapshot = self.snapshot(ctx).await?;
-        let (index, term) = snapshot.applied_entry()?;
-        // A follower may commit the entry by itself only if it was committed in its own term.
-        if term != snapshot.term() {
-            return Err(region_error::stale_command().into());
-        }
-        Ok((index, term))
+/// Confirms the leadership, and returns the index and the term of the last applied entry.
+async fn last_applied_entry(scheduler: &Scheduler, ctx: &Context) -> Result<(u64, u64)> {
+    let snapshot = scheduler.snapshot(ctx).await?;
+    let (index, term) = snapshot.applied_entry()?;
+    // A follower may commit the entry by itself only if it was committed in its own term.
+    if term != snapshot.term() {
+        return Err(region_error::stale_command().into());
     }
+    Ok((index, term))
 }

@@ -37,7 +37,7 @@ impl RegionObserver for LockHandover {
         let scheduler = Scheduler(self.0.upgrade()?);
         let region = region.clone();
         Some(Box::pin(async move {
-            scheduler.prepare_handover(&region).await.map_err(|error| match error.split() {
+            prepare_handover(&scheduler, &region).await.map_err(|error| match error.split() {
                 Ok(error) => region_error::other(error.abort),
                 Err(error) => error,
             })
@@ -45,43 +45,37 @@ impl RegionObserver for LockHandover {
     }
 }
 
-impl Scheduler {
-    async fn prepare_handover(&self, ctx: &Context) -> Result<Handover> {
-        self.replicate_key_locks(ctx).await?;
-        let (region, _) = self.0.raft.check(ctx)?;
-        // A boundary that is not an encoded key only makes the latch wider.
-        let raw = |bound: &Bytes| codec::decode_bytes_exact(bound).map(Bytes::from).unwrap_or_default();
-        let range = KeySpan { start: raw(&region.start_key), end: raw(&region.end_key) };
-        let latched = self.start_with_range(ctx, std::iter::empty(), Some(range)).await?;
-        let state = latched.view.encode_ranges()?;
-        Ok(Handover { term: latched.snapshot.term(), state, guard: Box::new(latched.latches) })
-    }
+async fn prepare_handover(scheduler: &Scheduler, ctx: &Context) -> Result<Handover> {
+    replicate_key_locks(scheduler, ctx).await?;
+    let (region, _) = scheduler.raft().check(ctx)?;
+    // A boundary that is not an encoded key only makes the latch wider.
+    let raw = |bound: &Bytes| codec::decode_bytes_exact(bound).map(Bytes::from).unwrap_or_default();
+    let range = KeySpan { start: raw(&region.start_key), end: raw(&region.end_key) };
+    let latched = scheduler.start_with_range(ctx, std::iter::empty(), Some(range)).await?;
+    let state = latched.view.encode_ranges()?;
+    Ok(Handover { term: latched.snapshot.term(), state, guard: Box::new(latched.latches) })
+}
 
-    /// Replicates the region's in-memory key locks, and makes new ones replicated for a short time.
-    async fn replicate_key_locks(&self, ctx: &Context) -> Result<()> {
-        // A second round finds locks only if the first took so long that the region accepted new ones.
-        loop {
-            let view = {
-                let snapshot = self.snapshot(ctx).await?;
-                self.0.memory_locks.view(snapshot.region(), snapshot.term())
-            };
-            view.check_current()?;
-            let keys: Vec<Key> = view.close().iter().filter_map(|key| Key::from_encoded(key).ok()).collect();
-            if keys.is_empty() {
-                return Ok(());
+/// Replicates the region's in-memory key locks, and makes new ones replicated for a short time.
+async fn replicate_key_locks(scheduler: &Scheduler, ctx: &Context) -> Result<()> {
+    // A second round finds locks only if the first took so long that the region accepted new ones.
+    loop {
+        let view = {
+            let snapshot = scheduler.snapshot(ctx).await?;
+            scheduler.memory_locks().view(snapshot.region(), snapshot.term())
+        };
+        view.check_current()?;
+        let keys: Vec<Key> = view.close().iter().filter_map(|key| Key::from_encoded(key).ok()).collect();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        for keys in keys.chunks(KEYS_PER_WRITE) {
+            let latched = scheduler.start(ctx, keys.iter()).await?;
+            let mut txn = MvccTxn::new();
+            for key in keys {
+                latched.view.get(key.encoded()).into_iter().for_each(|lock| txn.put_memory_lock(key, lock));
             }
-            for keys in keys.chunks(KEYS_PER_WRITE) {
-                let latched = self.start(ctx, keys.iter()).await?;
-                let mut txn = MvccTxn::new();
-                for key in keys {
-                    latched
-                        .view
-                        .get(key.encoded())
-                        .into_iter()
-                        .for_each(|lock| txn.put_memory_lock(key, lock));
-                }
-                self.finish(ctx, latched, txn, None).await?;
-            }
+            scheduler.finish(ctx, latched, txn, None).await?;
         }
     }
 }

@@ -1,9 +1,11 @@
 //! The scheduler's part in locking: queues blocked requests, and takes, releases, validates and expires range
 //! locks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rutile_kv_raftstore::RaftKv;
 use rutile_kv_raftstore::region_error::key_not_in_region;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::{Context, RangeLock};
@@ -14,13 +16,14 @@ use super::{LatchedCommand, Scheduler};
 use crate::actions::conflict::check_uncontended;
 use crate::actions::reader::CommandReader;
 use crate::error::{Error, Result};
-use crate::lock_manager::lock_wait::{WaitHandle, WaitRequest};
-use crate::lock_manager::memory_locks::RegionView;
+use crate::lock_manager::lock_wait::{LockWaitQueues, WaitHandle, WaitRequest};
+use crate::lock_manager::memory_locks::{MemoryLocks, RegionView};
 use crate::lock_manager::mode::Holder;
 use crate::lock_manager::range_locks::RangeLockId;
 use crate::lock_manager::span::KeySpan;
 use crate::metrics;
 use crate::mvcc::key::Key;
+use crate::timestamps::StoreTimestamps;
 
 /// Interval at which expired range locks are removed from regions that receive no commands.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -97,30 +100,16 @@ impl LatchedCommand {
     }
 }
 
-impl Scheduler {
-    /// Queues a request that `key` blocks, or keeps its `place`. The caller must hold a latch on the key.
-    ///
-    /// # Errors
-    ///
-    /// Fails if storage cannot be read.
-    pub fn enqueue(
-        &self,
-        reader: &mut CommandReader,
-        key: &Key,
-        request: WaitRequest,
-        place: &mut Option<WaitHandle>,
-    ) -> Result<()> {
-        let exists = reader.exists(key)?;
-        let locks = reader.locks(key)?;
-        self.0.lock_wait.enqueue(place, key, request, exists, || {
-            let mut holders = reader.memory().range_holders(key.encoded());
-            holders.extend(locks.iter().map(|found| Holder::of_key_lock(&found.lock)));
-            // If the region has changed since the snapshot, its waiters were woken without this one.
-            if reader.memory().is_current() { holders } else { Vec::new() }
-        });
-        Ok(())
-    }
+/// Takes, releases and expires range locks, and tells the wait queues of each change. Cheap to clone.
+#[derive(Clone)]
+pub struct RangeLockManager {
+    pub(super) raft: Arc<dyn RaftKv>,
+    pub(super) timestamps: Arc<StoreTimestamps>,
+    pub(super) memory_locks: MemoryLocks,
+    pub(super) lock_wait: LockWaitQueues,
+}
 
+impl RangeLockManager {
     /// Takes range locks. The command must hold latches on them and have found no conflict.
     ///
     /// # Errors
@@ -142,7 +131,7 @@ impl Scheduler {
         start_ts: Timestamp,
         locks: &[RangeLock],
     ) -> (RangeLocks, RangeLocks) {
-        let status = if locks.is_empty() { None } else { self.raft().peer_status(ctx.region_id()) };
+        let status = if locks.is_empty() { None } else { self.raft.peer_status(ctx.region_id()) };
         // Under another epoch than the client's, the request fails on a lock outside the region and is sent again.
         let Some(status) = status.filter(|status| status.region.region_epoch == ctx.region_epoch) else {
             return (RangeLocks::new(start_ts, locks), RangeLocks::default());
@@ -156,12 +145,12 @@ impl Scheduler {
     #[must_use]
     pub fn holds_range_locks(&self, locks: &RangeLocks) -> bool {
         locks.locks.iter().all(|(id, span)| {
-            let region = self.raft().region_by_key(&span.start);
-            region.and_then(|region| self.raft().peer_status(region.id())).is_some_and(|status| {
+            let region = self.raft.region_by_key(&span.start);
+            region.and_then(|region| self.raft.peer_status(region.id())).is_some_and(|status| {
                 status.has_lease
                     && span.is_within(&status.region)
                     && self
-                        .memory_locks()
+                        .memory_locks
                         .view(&status.region, status.term)
                         .missing_range(locks.start_ts, *id, span)
                         .is_empty()
@@ -188,44 +177,19 @@ impl Scheduler {
 
     /// Ends the transaction's own waits for the locks that it releases, which belong to a cancelled request.
     pub fn cancel_waits(&self, keys: &[Key], locks: &RangeLocks) {
-        self.0.lock_wait.cancel(locks.start_ts, keys, &locks.locks);
+        self.lock_wait.cancel(locks.start_ts, keys, &locks.locks);
     }
 
     fn on_ranges_changed(&self, locks: &RangeLocks) {
         for (_, span) in &locks.locks {
-            self.0.lock_wait.on_range_changed(locks.start_ts, span);
+            self.lock_wait.on_range_changed(locks.start_ts, span);
         }
-    }
-
-    /// Serves the in-memory part of `Context.report_locks` for a read of `keys` by transaction `start_ts`. The
-    /// read must follow and check the stored records, to which an in-memory lock may move meanwhile.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `KeyIsLocked` if an exclusive locking read of a key would have to wait, or on a region or
-    /// storage error.
-    pub async fn report_locks(&self, ctx: &Context, start_ts: Timestamp, keys: &[Key]) -> Result<()> {
-        // Waiting for a commit in flight would most likely end in a write conflict.
-        if let Some(lock) =
-            keys.iter().find_map(|key| self.0.concurrency.blocking_lock(key, Timestamp::MAX, &[]))
-        {
-            return Err(Error::locked(lock));
-        }
-        if !self.0.memory_locks.any_locked(ctx.region_id(), keys)
-            && !keys.iter().any(|key| self.0.lock_wait.has_waiters(key))
-        {
-            return Ok(());
-        }
-        let LatchedCommand { mut reader, latches: _latches, .. } =
-            Box::pin(self.start_pipelined(ctx, keys.iter(), true)).await?;
-        let checked = keys.iter().try_for_each(|key| check_uncontended(&mut reader, key, start_ts));
-        reader.memory().check_current().and(checked)
     }
 
     /// Returns the time against which the TTLs of range locks are checked. It is zero after a stall, which has delayed
     /// their renewals too.
     fn expiry_clock_ms(&self) -> u64 {
-        if self.raft().has_stalled_lately() { 0 } else { self.0.pd_clock.now_ms() }
+        if self.raft.has_stalled_lately() { 0 } else { self.timestamps.pd_now_ms() }
     }
 
     /// Removes the expired range locks of one region.
@@ -235,11 +199,11 @@ impl Scheduler {
 
     /// Removes the expired range locks of all regions.
     pub fn sweep_range_locks(&self) {
-        self.on_ranges_expired(self.0.memory_locks.expire_ranges(self.expiry_clock_ms()));
+        self.on_ranges_expired(self.memory_locks.expire_ranges(self.expiry_clock_ms()));
     }
 
     /// Sweeps the range locks periodically until it is stopped.
-    pub async fn run_range_lock_sweeps(self, mut stop: watch::Receiver<bool>) {
+    pub async fn run_sweeps(self, mut stop: watch::Receiver<bool>) {
         loop {
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
@@ -252,7 +216,60 @@ impl Scheduler {
     fn on_ranges_expired(&self, txns: Vec<Timestamp>) {
         for start_ts in txns {
             metrics::RANGE_LOCK_EXPIRIES.inc();
-            self.0.lock_wait.on_range_changed(start_ts, &KeySpan::default());
+            self.lock_wait.on_range_changed(start_ts, &KeySpan::default());
         }
     }
+}
+
+/// Queues a request that `key` blocks, or keeps its `place`. The caller must hold a latch on the key.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
+pub fn enqueue(
+    lock_wait: &LockWaitQueues,
+    reader: &mut CommandReader,
+    key: &Key,
+    request: WaitRequest,
+    place: &mut Option<WaitHandle>,
+) -> Result<()> {
+    let exists = reader.exists(key)?;
+    let locks = reader.locks(key)?;
+    lock_wait.enqueue(place, key, request, exists, || {
+        let mut holders = reader.memory().range_holders(key.encoded());
+        holders.extend(locks.iter().map(|found| Holder::of_key_lock(&found.lock)));
+        // If the region has changed since the snapshot, its waiters were woken without this one.
+        if reader.memory().is_current() { holders } else { Vec::new() }
+    });
+    Ok(())
+}
+
+/// Serves the in-memory part of `Context.report_locks` for a read of `keys` by transaction `start_ts`. The
+/// read must follow and check the stored records, to which an in-memory lock may move meanwhile.
+///
+/// # Errors
+///
+/// Fails with `KeyIsLocked` if an exclusive locking read of a key would have to wait, or on a region or
+/// storage error.
+pub async fn report_locks(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    start_ts: Timestamp,
+    keys: &[Key],
+) -> Result<()> {
+    // Waiting for a commit in flight would most likely end in a write conflict.
+    if let Some(lock) =
+        keys.iter().find_map(|key| scheduler.concurrency().blocking_lock(key, Timestamp::MAX, &[]))
+    {
+        return Err(Error::locked(lock));
+    }
+    if !scheduler.memory_locks().any_locked(ctx.region_id(), keys)
+        && !keys.iter().any(|key| scheduler.lock_wait().has_waiters(key))
+    {
+        return Ok(());
+    }
+    let LatchedCommand { mut reader, latches: _latches, .. } =
+        Box::pin(scheduler.start_pipelined(ctx, keys.iter(), true)).await?;
+    let checked = keys.iter().try_for_each(|key| check_uncontended(&mut reader, key, start_ts));
+    reader.memory().check_current().and(checked)
 }

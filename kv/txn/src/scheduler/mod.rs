@@ -6,7 +6,6 @@ pub(crate) mod detached;
 mod handover;
 mod lock_tracker;
 pub mod locking;
-pub mod pd_clock;
 pub mod pipeline;
 mod push_pauses;
 pub(crate) mod quiet;
@@ -14,30 +13,24 @@ pub mod resolved_ts;
 pub mod store_rpc;
 pub mod test_kv;
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use async_trait::async_trait;
-use dashmap::DashMap;
 use rutile_kv_engine::{Cf, in_unit_tests};
-use rutile_kv_raftstore::pd_client::{self, PdClient};
 use rutile_kv_raftstore::region_error::key_not_in_region;
 use rutile_kv_raftstore::{Modify, RaftKv, RegionSnapshot, WriteData};
 use rutile_proto::ids::{RegionId, Timestamp};
-use rutile_proto::{errorpb, kvrpcpb};
+use rutile_proto::kvrpcpb;
 
 use self::detached::Detached;
 use self::handover::LockHandover;
-use self::locking::RangeLocks;
-use self::pd_clock::PdClock;
+use self::locking::{RangeLockManager, RangeLocks};
 use self::pipeline::{PendingWrites, Predecessors};
 use self::push_pauses::PushPauses;
-use self::resolved_ts::ResolvedTs;
+use self::resolved_ts::{ResolvedTs, Resolver};
 use self::store_rpc::StoreRpc;
 use super::actions::reader::CommandReader;
 use super::cache_fill::CacheFiller;
-use super::error::{Error, Result};
+use super::error::Result;
 use super::lock_manager::concurrency::{ConcurrencyManager, InFlightLocks};
 use super::lock_manager::latch::{LatchGuard, Latches};
 use super::lock_manager::lock_wait::LockWaitQueues;
@@ -48,39 +41,14 @@ use crate::mvcc::key::Key;
 use crate::mvcc::reader::MvccReader;
 use crate::mvcc::txn::{MemoryLockChange, MvccTxn, SharedLockChange, TxnChanges, merge_shared_locks};
 use crate::mvcc::version_cache::VersionCaches;
-
-/// Maximum amount by which a client's timestamp may exceed the estimate of PD's clock, which can lag by this
-/// much.
-const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
-
-/// A source of fresh timestamps.
-#[async_trait]
-pub trait TimestampSource: Send + Sync + 'static {
-    /// Returns a timestamp larger than all earlier ones.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable.
-    async fn timestamp(&self) -> pd_client::Result<Timestamp>;
-}
-
-/// A timestamp source backed by PD.
-pub struct PdTimestamps(pub Arc<dyn PdClient>);
-
-#[async_trait]
-impl TimestampSource for PdTimestamps {
-    async fn timestamp(&self) -> pd_client::Result<Timestamp> {
-        self.0.timestamp().await
-    }
-}
+use crate::timestamps::{StoreTimestamps, TimestampSource};
 
 /// Maximum number of pages of incremental scans that run at the same time.
 const FEED_SCANS_MAX: usize = 4;
 
 struct Inner {
     raft: Arc<dyn RaftKv>,
-    timestamps: Arc<dyn TimestampSource>,
-    pd_clock: PdClock,
+    timestamps: Arc<StoreTimestamps>,
     concurrency: ConcurrencyManager,
     latches: Latches,
     range_latches: RangeLatches,
@@ -89,20 +57,17 @@ struct Inner {
     pending: Arc<PendingWrites>,
     lock_wait: LockWaitQueues,
     memory_locks: MemoryLocks,
+    range_locks: RangeLockManager,
     push_pauses: PushPauses,
-    /// For each region, the term and epoch version at which `max_ts` was raised above all reads served
-    /// elsewhere.
-    max_ts_synced: DashMap<RegionId, (u64, u64), ahash::RandomState>,
-    /// The GC safe point. Versions needed only by earlier reads may be gone.
-    safe_point: AtomicU64,
-    resolved: ResolvedTs,
+    resolver: Resolver,
     feed_scans: tokio::sync::Semaphore,
-    store_rpc: OnceLock<Arc<dyn StoreRpc>>,
+    store_rpc: Arc<OnceLock<Arc<dyn StoreRpc>>>,
     version_caches: Arc<VersionCaches>,
     cache_filler: CacheFiller,
 }
 
-/// Runs transactional commands on a store. Cheap to clone.
+/// Latches the keys of write commands and replicates their changes. It also gives the functions in
+/// [`commands`](crate::commands) access to the components of the transaction layer. Cheap to clone.
 #[derive(Clone)]
 pub struct Scheduler(Arc<Inner>);
 
@@ -120,6 +85,11 @@ pub struct LatchedCommand {
 }
 
 impl LatchedCommand {
+    /// Returns the snapshot that was taken after the latches were acquired.
+    pub(crate) fn snapshot(&self) -> &RegionSnapshot {
+        &self.snapshot
+    }
+
     /// Checks that the command has latched every key that it changes.
     fn assert_latched(&self, changes: &TxnChanges) {
         let stored = changes.modifies.iter().filter_map(|modify| match modify {
@@ -154,10 +124,6 @@ fn write_context(ctx: &kvrpcpb::Context, term: u64) -> kvrpcpb::Context {
     }
 }
 
-fn future_timestamp(ts: Timestamp) -> Error {
-    Error::InvalidRequest(format!("timestamp {ts} is in the future"))
-}
-
 impl Scheduler {
     /// Creates a scheduler on top of `raft`.
     #[must_use]
@@ -168,23 +134,38 @@ impl Scheduler {
         raft.observe(Arc::new(lock_wait.clone()));
         let version_caches = Arc::<VersionCaches>::default();
         let cache_filler = CacheFiller::new(Arc::clone(&raft), Arc::clone(&version_caches));
+        let concurrency = ConcurrencyManager::default();
+        let timestamps = Arc::new(StoreTimestamps::new(timestamps, concurrency.clone()));
+        let store_rpc = Arc::new(OnceLock::new());
+        let range_locks = RangeLockManager {
+            raft: Arc::clone(&raft),
+            timestamps: Arc::clone(&timestamps),
+            memory_locks: memory_locks.clone(),
+            lock_wait: lock_wait.clone(),
+        };
+        let resolver = Resolver {
+            raft: Arc::clone(&raft),
+            timestamps: Arc::clone(&timestamps),
+            concurrency: concurrency.clone(),
+            memory_locks: memory_locks.clone(),
+            store_rpc: Arc::clone(&store_rpc),
+            state: Arc::default(),
+        };
         let inner = Arc::new(Inner {
             raft,
             timestamps,
-            pd_clock: PdClock::default(),
-            concurrency: ConcurrencyManager::default(),
+            concurrency,
             latches: Latches::default(),
             range_latches: RangeLatches::default(),
             resolutions: Latches::default(),
             pending: Arc::default(),
             lock_wait,
             memory_locks,
+            range_locks,
             push_pauses: PushPauses::default(),
-            max_ts_synced: DashMap::default(),
-            safe_point: AtomicU64::new(0),
-            resolved: ResolvedTs::default(),
+            resolver,
             feed_scans: tokio::sync::Semaphore::new(FEED_SCANS_MAX),
-            store_rpc: OnceLock::new(),
+            store_rpc,
             version_caches,
             cache_filler,
         });
@@ -210,45 +191,30 @@ impl Scheduler {
     /// Returns the resolved timestamp state used by stale reads.
     #[must_use]
     pub fn resolved_ts(&self) -> &ResolvedTs {
-        &self.0.resolved
+        &self.0.resolver.state
+    }
+
+    /// Returns the component that advances the resolved timestamps.
+    #[must_use]
+    pub fn resolver(&self) -> &Resolver {
+        &self.0.resolver
+    }
+
+    /// Returns the component that allocates and validates timestamps.
+    #[must_use]
+    pub fn timestamps(&self) -> &StoreTimestamps {
+        &self.0.timestamps
+    }
+
+    /// Returns the component that takes and releases range locks.
+    #[must_use]
+    pub fn range_locks(&self) -> &RangeLockManager {
+        &self.0.range_locks
     }
 
     /// Returns the permits for the pages of the change feeds' incremental scans.
     pub(super) fn feed_scans(&self) -> &tokio::sync::Semaphore {
         &self.0.feed_scans
-    }
-
-    /// Allocates a fresh timestamp.
-    ///
-    /// # Errors
-    ///
-    /// Fails if PD is unavailable.
-    pub async fn timestamp(&self) -> pd_client::Result<Timestamp> {
-        let ts = self.0.timestamps.timestamp().await?;
-        self.0.pd_clock.observe(ts);
-        Ok(ts)
-    }
-
-    /// Returns an estimate of the physical time of PD's timestamps, or 0 before the first [`Scheduler::timestamp`].
-    #[must_use]
-    pub fn pd_now_ms(&self) -> u64 {
-        self.0.pd_clock.now_ms()
-    }
-
-    /// Updates the estimate of PD's clock from a timestamp allocated elsewhere.
-    #[cfg(test)]
-    pub fn observe_pd_timestamp(&self, ts: Timestamp) {
-        self.0.pd_clock.observe(ts);
-    }
-
-    /// Allocates a timestamp that a command requires. A failure becomes a retryable region error.
-    pub(crate) async fn required_timestamp(&self) -> Result<Timestamp> {
-        let failed = |e| errorpb::Error {
-            message: format!("failed to get a timestamp from the placement driver: {e}"),
-            stale_command: Some(errorpb::StaleCommand {}),
-            ..errorpb::Error::default()
-        };
-        Ok(self.timestamp().await.map_err(failed)?)
     }
 
     /// Returns the replication layer.
@@ -289,71 +255,6 @@ impl Scheduler {
     /// Returns the transactions that readers may not push for the moment.
     pub(crate) fn push_pauses(&self) -> &PushPauses {
         &self.0.push_pauses
-    }
-
-    /// Returns the latest GC safe point known to this store.
-    #[must_use]
-    pub fn safe_point(&self) -> Timestamp {
-        Timestamp(self.0.safe_point.load(Ordering::SeqCst))
-    }
-
-    /// Raises the GC safe point. It never decreases.
-    pub fn raise_safe_point(&self, safe_point: Timestamp) {
-        self.0.safe_point.fetch_max(safe_point.0, Ordering::SeqCst);
-    }
-
-    /// Validates the timestamp of a read or of a transaction's lock request against the GC safe point. A read
-    /// must call this after taking its snapshot, because versions are only removed after the safe point is
-    /// raised.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `BelowSafePoint` if the versions at `ts` may be gone.
-    pub fn check_safe_point(&self, ts: Timestamp) -> Result<()> {
-        let safe_point = self.safe_point();
-        if ts >= safe_point { Ok(()) } else { Err(Error::BelowSafePoint { ts, safe_point }) }
-    }
-
-    /// Raises `max_ts` to a client's timestamp, so that commit timestamps derived later on this store are
-    /// larger.
-    ///
-    /// Future timestamps are rejected, because they would push commits into the future, where no reader sees
-    /// them yet.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `InvalidRequest` if `ts` is in the future, or with a region error if PD is unavailable.
-    pub async fn observe_ts(&self, ts: Timestamp) -> Result<()> {
-        if ts != Timestamp::MAX && ts > self.0.concurrency.max_ts() {
-            if !self.0.pd_clock.has_reached(ts, CLOCK_TOLERANCE) {
-                self.required_timestamp().await?;
-                if !self.0.pd_clock.has_reached(ts, CLOCK_TOLERANCE) {
-                    return Err(future_timestamp(ts));
-                }
-            }
-            self.0.concurrency.update_max_ts(ts);
-        }
-        Ok(())
-    }
-
-    /// Checks that PD's timestamps have reached that of an untrusted caller. Unlike [`Self::observe_ts`],
-    /// this trusts no estimate, so it asks PD unless the store has seen a later timestamp. It waits for a
-    /// timestamp that is only slightly ahead, as one derived from the caller's own clock may be.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `InvalidRequest` if `ts` is in the future, or with a region error if PD is unavailable.
-    pub async fn check_issued(&self, ts: Timestamp) -> Result<()> {
-        if ts == Timestamp::MAX || self.0.pd_clock.has_issued(ts) {
-            return Ok(());
-        }
-        let mut now = self.required_timestamp().await?;
-        let ahead = Duration::from_millis(ts.physical_ms().saturating_sub(now.physical_ms()) + 1);
-        if ts > now && ahead <= CLOCK_TOLERANCE {
-            tokio::time::sleep(ahead).await;
-            now = self.required_timestamp().await?;
-        }
-        if ts <= now { Ok(()) } else { Err(future_timestamp(ts)) }
     }
 
     /// Takes a leader snapshot, on the caller's thread if the lease is valid. Reads use `read_snapshot`
@@ -464,7 +365,7 @@ impl Scheduler {
             }
         }
         let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
-        self.expire_ranges(&view);
+        self.0.range_locks.expire_ranges(&view);
         let cache = self.0.version_caches.get(ctx.region_id());
         let cache = cache.filter(|known| self.0.raft.check_cached_read(ctx, &**known).is_some());
         let cache = cache.map(|known| known.view(ctx));
@@ -560,7 +461,7 @@ impl Scheduler {
             }
             drop(in_flight);
             if written {
-                this.release_ranges(&view, &released_ranges);
+                this.0.range_locks.release_ranges(&view, &released_ranges);
                 this.0.lock_wait.on_keys_released(&released);
             }
             drop(latches);
@@ -607,24 +508,5 @@ impl Scheduler {
             self.finish(ctx, latched, txn, None).await?;
         }
         Ok(reply)
-    }
-
-    /// Raises `max_ts` above every read that an earlier leader of these keys served. Must be called, with a
-    /// snapshot from the current term, before a commit timestamp is derived from `max_ts`.
-    ///
-    /// # Errors
-    ///
-    /// Fails with a region error if PD is unavailable.
-    pub async fn sync_max_ts(&self, latched: &LatchedCommand) -> Result<()> {
-        let region = latched.snapshot.region();
-        let version = region.region_epoch.as_ref().map_or(0, |e| e.version);
-        let leadership = (latched.snapshot.term(), version);
-        if self.0.max_ts_synced.get(&region.id()).is_some_and(|synced| *synced == leadership) {
-            return Ok(());
-        }
-        let fresh_ts = self.required_timestamp().await?;
-        self.0.concurrency.update_max_ts(fresh_ts);
-        self.0.max_ts_synced.insert(region.id(), leadership);
-        Ok(())
     }
 }

@@ -20,8 +20,8 @@
 //! a whole.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dashmap::DashMap;
@@ -30,7 +30,7 @@ use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rutile_kv_raftstore::region::leader_context;
-use rutile_kv_raftstore::{AppliedRegions, PeerStatus, RegionSnapshot};
+use rutile_kv_raftstore::{AppliedRegions, PeerStatus, RaftKv, RegionSnapshot};
 use rutile_proto::errorpb;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{
@@ -44,11 +44,14 @@ use tokio::time::{Instant, sleep_until};
 use super::blocking::run_blocking;
 use super::lock_tracker::{LockTracker, bound};
 use super::quiet::{IdleState, SubscribedRegions, WokenRegions};
-use super::{LatchedCommand, Scheduler};
+use super::store_rpc::StoreRpc;
 use crate::error::{Error, Result};
+use crate::lock_manager::concurrency::ConcurrencyManager;
+use crate::lock_manager::memory_locks::MemoryLocks;
 use crate::lock_manager::span::KeySpan;
 use crate::mvcc::lock::Lock;
 use crate::mvcc::reader::MvccReader;
+use crate::timestamps::StoreTimestamps;
 
 /// Number of read states retained per region, because the newest ones may not be applied locally yet.
 const READ_STATES_MAX: usize = 8;
@@ -257,10 +260,22 @@ impl Candidate {
     }
 }
 
-impl Scheduler {
+/// Advances the resolved timestamps of a store's regions, and serves the requests that depend on them. Cheap to
+/// clone.
+#[derive(Clone)]
+pub struct Resolver {
+    pub(super) raft: Arc<dyn RaftKv>,
+    pub(super) timestamps: Arc<StoreTimestamps>,
+    pub(super) concurrency: ConcurrencyManager,
+    pub(super) memory_locks: MemoryLocks,
+    pub(super) store_rpc: Arc<OnceLock<Arc<dyn StoreRpc>>>,
+    pub(super) state: Arc<ResolvedTs>,
+}
+
+impl Resolver {
     /// Advances the resolved timestamps until stopped: those of all regions every `interval`, unless that is zero, and
     /// those of regions with change feeds more often.
-    pub async fn advance_resolved_ts(self, interval: Duration, mut stop: watch::Receiver<bool>) {
+    pub async fn run(self, interval: Duration, mut stop: watch::Receiver<bool>) {
         let rounds = async {
             let mut all_at = Instant::now() + interval;
             let mut subscribed_at = Instant::now();
@@ -268,8 +283,8 @@ impl Scheduler {
                 let scope = tokio::select! {
                     biased;
                     () = sleep_until(all_at), if !interval.is_zero() => RoundScope::All,
-                    () = self.resolved_ts().new_subscription.notified() => RoundScope::Subscribed,
-                    () = sleep_until(subscribed_at), if self.resolved_ts().has_subscribers() => RoundScope::Subscribed,
+                    () = self.state.new_subscription.notified() => RoundScope::Subscribed,
+                    () = sleep_until(subscribed_at), if self.state.has_subscribers() => RoundScope::Subscribed,
                 };
                 if scope == RoundScope::Subscribed {
                     subscribed_at = Instant::now() + FEED_INTERVAL;
@@ -284,20 +299,20 @@ impl Scheduler {
             _ = stop.wait_for(|stop| *stop) => {}
             () = rounds => {}
         }
-        self.resolved_ts().round_ends.send_replace(true);
+        self.state.round_ends.send_replace(true);
     }
 
     /// Runs one round. Rounds must not overlap.
     async fn resolve_round(&self, scope: RoundScope) {
-        let ts = match self.timestamp().await {
+        let ts = match self.timestamps.allocate().await {
             Ok(ts) => ts,
             Err(error) => {
                 tracing::debug!(%error, "failed to get a timestamp to advance resolved timestamps");
                 return;
             }
         };
-        self.concurrency().update_max_ts(ts);
-        let upper_bound = self.concurrency().smallest_in_flight(bound).unwrap_or(ts).min(ts);
+        self.concurrency.update_max_ts(ts);
+        let upper_bound = self.concurrency.smallest_in_flight(bound).unwrap_or(ts).min(ts);
         let witnesses = match scope {
             RoundScope::All => BTreeMap::new(),
             RoundScope::Subscribed => self.begin_quiet_round(),
@@ -310,7 +325,7 @@ impl Scheduler {
         }
         for candidate in &confirmed {
             assert!(
-                candidate.resolved <= self.concurrency().max_ts(),
+                candidate.resolved <= self.concurrency.max_ts(),
                 "a commit timestamp could still be derived below the resolved timestamp {}",
                 candidate.resolved
             );
@@ -319,17 +334,17 @@ impl Scheduler {
                 applied_index: candidate.state.applied_index,
                 ts: candidate.resolved,
             };
-            self.resolved_ts().record(candidate.state.region.id(), read_state);
+            self.state.record(candidate.state.region.id(), read_state);
         }
-        self.resolved_ts().round_ends.send_replace(false);
+        self.state.round_ends.send_replace(false);
         if scope == RoundScope::All {
             let this = self.clone();
             let broadcast = async move { drop(this.broadcast_check_leader(&confirmed, true).await) };
             // An unresponsive store must not delay the next round for change feeds.
-            if self.resolved_ts().has_subscribers() { drop(tokio::spawn(broadcast)) } else { broadcast.await }
+            if self.state.has_subscribers() { drop(tokio::spawn(broadcast)) } else { broadcast.await }
         }
         if !outdated.is_empty() {
-            let raft = Arc::clone(self.raft());
+            let raft = Arc::clone(&self.raft);
             let read = move || outdated.iter().for_each(|(region, tracker)| tracker.refresh(&*raft, region));
             let _ = run_blocking(CommandPri::Normal, read).await;
         }
@@ -338,8 +353,8 @@ impl Scheduler {
     /// Wakes the quiet regions that have changed here, and returns the witnesses of the others. This must follow the reading
     /// of the in-flight writes, each of which wakes its region before it ends.
     fn begin_quiet_round(&self) -> BTreeMap<StoreId, u64> {
-        let applied = std::mem::take(&mut *self.resolved_ts().applied.lock());
-        self.resolved_ts().subscribed.lock().begin_round(applied, self.raft().peers_version())
+        let applied = std::mem::take(&mut *self.state.applied.lock());
+        self.state.subscribed.lock().begin_round(applied, self.raft.peers_version())
     }
 
     /// Returns whether all witnesses still have the given `peers_version`.
@@ -360,15 +375,15 @@ impl Scheduler {
         confirmed: &[Candidate],
         acks: &Acknowledgements,
     ) {
-        let raft = self.raft();
-        let mut subscribed = self.resolved_ts().subscribed.lock();
+        let raft = &self.raft;
+        let mut subscribed = self.state.subscribed.lock();
         subscribed.end_round(ts, is_witnessed);
         for candidate in confirmed.iter().filter(|candidate| candidate.is_idle) {
             let region = &candidate.state.region;
             let applied_index = candidate.state.applied_index;
             if subscribed.count_idle_round(region.id(), idle_state(&candidate.state))
                 && candidate.has_quorum(raft.store_id(), acks.of(candidate))
-                && raft.watch_applied(region.id(), applied_index, &self.resolved_ts().applied)
+                && raft.watch_applied(region.id(), applied_index, &self.state.applied)
             {
                 let witnesses =
                     acks.of(candidate).iter().map(|store_id| (*store_id, acks.versions[store_id]));
@@ -386,29 +401,29 @@ impl Scheduler {
     ) -> (Vec<Candidate>, Vec<(Arc<metapb::Region>, Arc<LockTracker>)>) {
         let mut candidates = Vec::new();
         let mut outdated = Vec::new();
-        let mut trackers = self.resolved_ts().trackers.lock();
+        let mut trackers = self.state.trackers.lock();
         let mut local_regions = ahash::AHashSet::new();
         let covers_all = scope == RoundScope::All;
-        let round = self.resolved_ts().rounds.fetch_add(usize::from(covers_all), Ordering::Relaxed);
-        let turns = self.resolved_ts().hibernating.load(Ordering::Relaxed).div_ceil(HIBERNATING_MAX).max(1);
+        let round = self.state.rounds.fetch_add(usize::from(covers_all), Ordering::Relaxed);
+        let turns = self.state.hibernating.load(Ordering::Relaxed).div_ceil(HIBERNATING_MAX).max(1);
         let mut hibernating = 0;
         let regions = if covers_all {
-            self.raft().regions()
+            self.raft.regions()
         } else {
-            let active = self.resolved_ts().subscribed.lock().active();
-            let states = active.into_iter().filter_map(|region_id| self.raft().peer_status(region_id));
+            let active = self.state.subscribed.lock().active();
+            let states = active.into_iter().filter_map(|region_id| self.raft.peer_status(region_id));
             states.map(|state| (state.region, state.is_leader)).collect()
         };
         for (region, is_leader) in regions {
             local_regions.insert(region.id());
             if !is_leader {
                 if trackers.remove(&region.id()).is_some() {
-                    self.raft().set_lock_observer(region.id(), None);
+                    self.raft.set_lock_observer(region.id(), None);
                 }
                 continue;
             }
             // The applied index must be read after the in-flight writes.
-            let Some(mut state) = self.raft().peer_status(region.id()) else { continue };
+            let Some(mut state) = self.raft.peer_status(region.id()) else { continue };
             if !state.is_leader || state.merging || state.applied_term != state.term {
                 continue;
             }
@@ -438,15 +453,15 @@ impl Scheduler {
                 state.applied_index = state.applied_index.max(seen_index);
                 let needs_witnesses = is_idle
                     && !covers_all
-                    && self.resolved_ts().subscribed.lock().is_due(region.id(), idle_state(&state));
+                    && self.state.subscribed.lock().is_due(region.id(), idle_state(&state));
                 let resolved = upper_bound.min(smallest);
                 candidates.push(Candidate { state, resolved, is_idle, needs_witnesses });
             }
         }
         if covers_all {
-            self.resolved_ts().hibernating.store(hibernating, Ordering::Relaxed);
+            self.state.hibernating.store(hibernating, Ordering::Relaxed);
             trackers.retain(|id, _| local_regions.contains(id));
-            self.resolved_ts().read_states.retain(|id, _| local_regions.contains(id));
+            self.state.read_states.retain(|id, _| local_regions.contains(id));
         }
         (candidates, outdated)
     }
@@ -458,18 +473,14 @@ impl Scheduler {
     ///
     /// Fails if `max_ts` is in the future.
     pub async fn unlocked_regions(&self, max_ts: Timestamp) -> Result<Vec<KeyRange>> {
-        self.observe_ts(max_ts).await?;
-        if self.concurrency().smallest_in_flight(|lock| lock.start_ts).is_some_and(|oldest| oldest <= max_ts)
-        {
+        self.timestamps.observe_ts(max_ts).await?;
+        if self.concurrency.smallest_in_flight(|lock| lock.start_ts).is_some_and(|oldest| oldest <= max_ts) {
             return Ok(Vec::new());
         }
         let this = self.clone();
         let find = move || {
-            let states = this
-                .raft()
-                .regions()
-                .into_iter()
-                .filter_map(|(region, _)| this.raft().peer_status(region.id()));
+            let states =
+                this.raft.regions().into_iter().filter_map(|(region, _)| this.raft.peer_status(region.id()));
             let leaders =
                 states.filter(|state| state.is_leader && !state.merging && state.applied_term == state.term);
             let unlocked = leaders.filter(|state| this.is_unlocked(state, max_ts) == Some(true));
@@ -488,11 +499,10 @@ impl Scheduler {
     /// Returns whether a leader's region has no lock from `max_ts` or earlier, or `None` if that is unknown.
     fn is_unlocked(&self, state: &PeerStatus, max_ts: Timestamp) -> Option<bool> {
         // A lock may move from memory to storage, but never back.
-        let memory = self.memory_locks().view(&state.region, state.term);
+        let memory = self.memory_locks.view(&state.region, state.term);
         let is_old = |lock: &Lock| lock.start_ts <= max_ts;
         let in_memory = memory.locked_keys(&KeySpan::default(), false, 1, is_old);
-        let snapshot =
-            self.raft().local_snapshot(&leader_context(&state.region, self.raft().store_id())).ok()?;
+        let snapshot = self.raft.local_snapshot(&leader_context(&state.region, self.raft.store_id())).ok()?;
         let stored = MvccReader::new(snapshot).scan_locks(&[], &[], 1, is_old).ok()?;
         Some(in_memory.is_empty() && stored.is_empty() && memory.is_current())
     }
@@ -500,9 +510,9 @@ impl Scheduler {
     /// Returns the candidates whose leadership was confirmed at some point during this call, and the acknowledgements of
     /// those that have no lease or need witnesses.
     async fn confirm_leadership(&self, candidates: Vec<Candidate>) -> (Vec<Candidate>, Acknowledgements) {
-        let store_id = self.raft().store_id();
+        let store_id = self.raft.store_id();
         let is_still_leader = |candidate: &Candidate, require_lease: bool| {
-            let status = self.raft().peer_status(candidate.state.region.id());
+            let status = self.raft.peer_status(candidate.state.region.id());
             status.is_some_and(|status| {
                 status.is_leader
                     && status.term == candidate.state.term
@@ -523,7 +533,7 @@ impl Scheduler {
 
     /// Sends `CheckLeader` to the stores of all followers.
     async fn broadcast_check_leader(&self, candidates: &[Candidate], with_state: bool) -> Acknowledgements {
-        let local_store_id = self.raft().store_id();
+        let local_store_id = self.raft.store_id();
         let mut by_store: BTreeMap<StoreId, Vec<LeaderInfo>> = BTreeMap::new();
         for candidate in candidates {
             for peer in candidate.state.region.peers.iter().filter(|peer| peer.store_id() != local_store_id) {
@@ -543,7 +553,7 @@ impl Scheduler {
             let is_confirmed =
                 |candidate: &Candidate| candidate.has_quorum(local_store_id, acks.of(candidate));
             // Change feeds do not wait for an unresponsive minority.
-            if !with_state && self.resolved_ts().has_subscribers() && candidates.iter().all(is_confirmed) {
+            if !with_state && self.state.has_subscribers() && candidates.iter().all(is_confirmed) {
                 break;
             }
         }
@@ -557,7 +567,7 @@ impl Scheduler {
         regions: Vec<LeaderInfo>,
         timeout: Duration,
     ) -> Option<CheckLeaderResponse> {
-        let call = self.store_rpc()?.check_leader(store_id, CheckLeaderRequest { regions, ts: 0 });
+        let call = self.store_rpc.get()?.check_leader(store_id, CheckLeaderRequest { regions, ts: 0 });
         tokio::time::timeout(timeout, call).await.ok()?.ok()
     }
 
@@ -566,11 +576,11 @@ impl Scheduler {
     #[must_use]
     pub fn check_leader(&self, req: &CheckLeaderRequest) -> CheckLeaderResponse {
         // Read first, so that any later change of the peers below changes it.
-        let peers_version = self.raft().peers_version();
+        let peers_version = self.raft.peers_version();
         let mut response =
             CheckLeaderResponse { ts: req.ts, peers_version, ..CheckLeaderResponse::default() };
         for info in &req.regions {
-            let Some(state) = self.raft().peer_status(info.region_id()) else { continue };
+            let Some(state) = self.raft.peer_status(info.region_id()) else { continue };
             // After a split that the leader has not applied yet, the new region may have a leader of its own.
             let [known, claimed] =
                 [state.region.region_epoch, info.region_epoch].map(|e| e.map(|epoch| epoch.version));
@@ -586,18 +596,16 @@ impl Scheduler {
                     applied_index: read.applied_index,
                     ts: Timestamp(read.safe_ts),
                 };
-                self.resolved_ts().record(info.region_id(), read_state);
+                self.state.record(info.region_id(), read_state);
             }
         }
         response
     }
 
-    /// Returns whether the command's region is still in the command's term, and is resolved up to `ts`.
-    pub(crate) fn has_resolved(&self, latched: &LatchedCommand, ts: Timestamp) -> bool {
-        let state = self.raft().peer_status(latched.snapshot.region().id());
-        state.is_some_and(|state| {
-            state.term == latched.snapshot.term() && ts <= self.resolved_ts().safe_ts(&state)
-        })
+    /// Returns whether the snapshot's region is still in the snapshot's term, and is resolved up to `ts`.
+    pub(crate) fn has_resolved(&self, snapshot: &RegionSnapshot, ts: Timestamp) -> bool {
+        let state = self.raft.peer_status(snapshot.region().id());
+        state.is_some_and(|state| state.term == snapshot.term() && ts <= self.state.safe_ts(&state))
     }
 
     /// Returns a local snapshot for a stale read at `ts`.
@@ -607,9 +615,9 @@ impl Scheduler {
     /// Fails with `data_is_not_ready` if `ts` is above this peer's resolved timestamp, or with another region
     /// error.
     pub fn stale_snapshot(&self, ctx: &Context, ts: Timestamp) -> Result<RegionSnapshot> {
-        self.raft().check(ctx)?;
-        let state = self.raft().peer_status(ctx.region_id());
-        let safe_ts = state.as_ref().map_or(Timestamp::ZERO, |state| self.resolved_ts().safe_ts(state));
+        self.raft.check(ctx)?;
+        let state = self.raft.peer_status(ctx.region_id());
+        let safe_ts = state.as_ref().map_or(Timestamp::ZERO, |state| self.state.safe_ts(state));
         if ts > safe_ts {
             let region_id = ctx.region_id();
             let peer_id = ctx.peer.map_or(0, |peer| peer.id);
@@ -623,7 +631,7 @@ impl Scheduler {
                 ..errorpb::Error::default()
             }));
         }
-        Ok(self.raft().local_snapshot(ctx)?)
+        Ok(self.raft.local_snapshot(ctx)?)
     }
 
     /// Returns the minimum resolved timestamp of the local regions in a range (encoded keys; empty means
@@ -635,11 +643,11 @@ impl Scheduler {
             (range.end_key.is_empty() || region.start_key < range.end_key)
                 && (region.end_key.is_empty() || region.end_key > range.start_key)
         };
-        let regions = self.raft().regions();
+        let regions = self.raft.regions();
         let states = regions.iter().filter(|(region, _)| overlaps(region));
         let safe_timestamps = states.map(|(region, _)| {
-            let state = self.raft().peer_status(region.id());
-            state.map_or(Timestamp::ZERO, |state| self.resolved_ts().safe_ts(&state))
+            let state = self.raft.peer_status(region.id());
+            state.map_or(Timestamp::ZERO, |state| self.state.safe_ts(&state))
         });
         safe_timestamps.min().map_or(0, |ts| ts.0)
     }
@@ -654,7 +662,6 @@ mod tests {
     use rutile_proto::kvrpcpb::{ReadIndexRequest, ReadIndexResponse};
 
     use super::*;
-    use crate::scheduler::store_rpc::StoreRpc;
     use crate::scheduler::test_kv::test_scheduler;
 
     /// Stores that acknowledge every leader while they are reachable.
@@ -696,15 +703,15 @@ mod tests {
         let status = scheduler.raft().peer_status(RegionId(1)).unwrap();
         let _subscription = resolved.subscribe(RegionId(1));
         let is_quiet = || resolved.is_quiet(RegionId(1), status.term, epoch_version(&status.region));
-        scheduler.resolve_round(RoundScope::Subscribed).await;
+        scheduler.resolver().resolve_round(RoundScope::Subscribed).await;
         for _ in 0..5 {
             let before = resolved.feed_ts(&status);
-            scheduler.resolve_round(RoundScope::Subscribed).await;
+            scheduler.resolver().resolve_round(RoundScope::Subscribed).await;
             assert!(resolved.feed_ts(&status) > before, "the lease confirms each round");
             assert!(!is_quiet());
         }
         followers.is_reachable.store(true, Ordering::SeqCst);
-        scheduler.resolve_round(RoundScope::Subscribed).await;
+        scheduler.resolver().resolve_round(RoundScope::Subscribed).await;
         assert!(is_quiet());
     }
 
@@ -713,9 +720,10 @@ mod tests {
         let (scheduler, _kv) = test_scheduler();
         let _subscription = scheduler.resolved_ts().subscribe(RegionId(1));
         // The first round scans the locks.
-        scheduler.resolve_round(RoundScope::Subscribed).await;
+        scheduler.resolver().resolve_round(RoundScope::Subscribed).await;
         let examine = || {
-            let (candidates, _) = scheduler.resolve_candidates(Timestamp(100), RoundScope::Subscribed);
+            let (candidates, _) =
+                scheduler.resolver().resolve_candidates(Timestamp(100), RoundScope::Subscribed);
             (candidates[0].state.applied_index, candidates[0].is_idle)
         };
         assert_eq!(examine(), (0, true));

@@ -20,8 +20,9 @@ use rutile_proto::key::{data_end_key, data_key};
 use rutile_proto::raft_serverpb::RaftApplyState;
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
-use super::{Scheduler, TimestampSource};
+use super::Scheduler;
 use crate::mvcc::version_cache::VersionCache;
+use crate::timestamps::TimestampSource;
 
 /// One region without replication.
 pub struct TestKv {

@@ -8,6 +8,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, b, lock_request, prewrite_request, put};
+use crate::commands;
 
 fn one_phase(start_ts: u64, mutations: Vec<Mutation>) -> PrewriteRequest {
     PrewriteRequest { try_one_pc: true, ..prewrite_request(start_ts, mutations) }
@@ -73,7 +74,7 @@ async fn resolved_transaction_is_not_committed_at_another_timestamp() {
         keys: vec![b("a")],
         ..Default::default()
     };
-    s.scheduler.resolve_lock(&resolve).await.unwrap();
+    commands::resolve_lock(&s.scheduler, &resolve).await.unwrap();
     // The client falls back to two-phase commit.
     let commit = |keys: &[&str]| CommitRequest {
         start_version: 10,
@@ -81,8 +82,11 @@ async fn resolved_transaction_is_not_committed_at_another_timestamp() {
         keys: keys.iter().map(|k| b(k)).collect(),
         ..Default::default()
     };
-    assert!(s.scheduler.commit(&commit(&["a", "b"])).await.is_err(), "a transaction has one timestamp");
-    assert_eq!(s.scheduler.commit(&commit(&["a"])).await.unwrap().commit_version, commit_ts);
+    assert!(
+        commands::commit(&s.scheduler, &commit(&["a", "b"])).await.is_err(),
+        "a transaction has one timestamp"
+    );
+    assert_eq!(commands::commit(&s.scheduler, &commit(&["a"])).await.unwrap().commit_version, commit_ts);
 }
 
 #[tokio::test]
@@ -152,19 +156,21 @@ async fn overlapped_rollback_is_preserved() {
     let commit_ts = s.prewrite(async_commit(10, vec![put("a", "1")])).await.unwrap().min_commit_ts;
     // Another transaction started at exactly that timestamp and gets a protected rollback on the same key.
     let cleanup = CleanupRequest { key: b("a"), start_version: commit_ts, ..Default::default() };
-    s.scheduler.cleanup(&cleanup).await.unwrap();
+    commands::cleanup(&s.scheduler, &cleanup).await.unwrap();
     s.commit(10, commit_ts, &["a"]).await.unwrap();
     s.expect("a", commit_ts, Some("1")).await;
     assert!(s.prewrite(prewrite_request(commit_ts, vec![put("a", "2")])).await.is_err());
-    s.scheduler.cleanup(&cleanup).await.unwrap();
+    commands::cleanup(&s.scheduler, &cleanup).await.unwrap();
     // The reverse order: the rollback comes after the commit.
     let start = commit_ts + 10;
     let commit_ts = s.prewrite(async_commit(start, vec![put("b", "1")])).await.unwrap().min_commit_ts;
     s.commit(start, commit_ts, &["b"]).await.unwrap();
-    s.scheduler
-        .cleanup(&CleanupRequest { key: b("b"), start_version: commit_ts, ..Default::default() })
-        .await
-        .unwrap();
+    commands::cleanup(
+        &s.scheduler,
+        &CleanupRequest { key: b("b"), start_version: commit_ts, ..Default::default() },
+    )
+    .await
+    .unwrap();
     s.expect("b", commit_ts, Some("1")).await;
     assert!(s.prewrite(prewrite_request(commit_ts, vec![put("b", "2")])).await.is_err());
 }
@@ -175,7 +181,7 @@ async fn readers_wait_for_writes_in_flight() {
     let scheduler = s.scheduler.clone();
     // Sync `max_ts` first, so that the next prewrite proceeds directly to its write.
     let first = s.prewrite(one_phase(10, vec![put("z", "1")])).await.unwrap().one_pc_commit_ts;
-    let mut write = Box::pin(scheduler.prewrite(one_phase(first + 1, vec![put("a", "1")])));
+    let mut write = Box::pin(commands::prewrite(&scheduler, one_phase(first + 1, vec![put("a", "1")])));
     assert!((&mut write).now_or_never().is_none(), "the write is in flight");
     s.expect("a", u64::MAX, None).await;
     let read = s.scheduler.clone();
@@ -197,7 +203,7 @@ async fn no_commit_timestamp_is_derived_from_the_largest_timestamp() {
         async_commit(u64::MAX, vec![put("a", "1")]),
         PrewriteRequest { for_update_ts: u64::MAX, ..one_phase(10, vec![put("a", "1")]) },
     ] {
-        let error = s.scheduler.prewrite(request).await.unwrap_err();
+        let error = commands::prewrite(&s.scheduler, request).await.unwrap_err();
         assert!(matches!(error, crate::error::Error::InvalidRequest(_)), "{error}");
     }
     let lock = rutile_proto::kvrpcpb::PessimisticLockRequest {
@@ -205,7 +211,7 @@ async fn no_commit_timestamp_is_derived_from_the_largest_timestamp() {
         for_update_ts: u64::MAX,
         ..Default::default()
     };
-    let error = s.scheduler.pessimistic_lock(lock).await.unwrap_err();
+    let error = commands::pessimistic_lock(&s.scheduler, lock).await.unwrap_err();
     assert!(matches!(error, crate::error::Error::InvalidRequest(_)), "{error}");
     s.expect("a", u64::MAX, None).await;
 }

@@ -12,6 +12,7 @@ use rutile_proto::kvrpcpb::*;
 use super::lock_read::{exclusive, scan};
 use super::{TxnHarness, b, mutation, no_rows, prewrite_request};
 use crate::cache_fill::MissKind;
+use crate::commands;
 use crate::mvcc::key::Key;
 use crate::mvcc::reader::MvccReader;
 use crate::mvcc::version_cache::{CacheView, RowLoader};
@@ -123,17 +124,21 @@ impl History {
             *result = match ts % 3 {
                 0 => format!(
                     "{:?}",
-                    scheduler
-                        .get(&GetRequest { context, key: start, version: ts, ..Default::default() })
-                        .await
+                    commands::get(
+                        scheduler,
+                        &GetRequest { context, key: start, version: ts, ..Default::default() }
+                    )
+                    .await
                 ),
                 1 => {
                     let keys = vec![start, b("no key"), end];
                     format!(
                         "{:?}",
-                        scheduler
-                            .batch_get(&BatchGetRequest { context, keys, version: ts, ..Default::default() })
-                            .await
+                        commands::batch_get(
+                            scheduler,
+                            &BatchGetRequest { context, keys, version: ts, ..Default::default() }
+                        )
+                        .await
                     )
                 }
                 _ => {
@@ -152,7 +157,7 @@ impl History {
                         version: ts,
                         ..Default::default()
                     };
-                    format!("{:?}", scheduler.scan(&request).await)
+                    format!("{:?}", commands::scan(scheduler, &request).await)
                 }
             };
         }
@@ -268,7 +273,7 @@ async fn cached_region_end_is_discarded_after_merge() {
         let context = Some(at_epoch(version));
         let keys = keys.iter().map(|key| b(key)).collect();
         let request = BatchGetRequest { context, keys, version: 20, ..BatchGetRequest::default() };
-        harness.scheduler.batch_get(&request, no_rows).await.unwrap().pairs.len()
+        commands::batch_get(&harness.scheduler, &request, no_rows).await.unwrap().pairs.len()
     };
     harness.kv.set_end(b"m");
     for _ in 0..5 {
@@ -296,11 +301,11 @@ async fn short_range_in_a_large_page_is_cached() {
     };
     for _ in 0..10 {
         let request = ScanRequest { max_bytes: 1, ..request.clone() };
-        assert!(harness.scheduler.scan(&request).await.unwrap().cut_short);
+        assert!(commands::scan(&harness.scheduler, &request).await.unwrap().cut_short);
     }
     assert_eq!(harness.kv.cache_flow.total().1, cached_before, "a full page may be part of a long scan");
     for _ in 0..10 {
-        assert_eq!(harness.scheduler.scan(&request).await.unwrap().pairs.len(), 2);
+        assert_eq!(commands::scan(&harness.scheduler, &request).await.unwrap().pairs.len(), 2);
     }
     assert!(harness.kv.cache_flow.total().1 > cached_before);
 }
@@ -337,7 +342,7 @@ async fn rollback_at_an_old_version_does_not_restore_a_deleted_key() {
     cache.fill(Vec::new()).unwrap().load(&harness.kv.snapshot_now()).unwrap();
     harness.expect("k", 30, None).await;
     let request = CleanupRequest { key: b("k"), start_version: 11, ..CleanupRequest::default() };
-    harness.scheduler.cleanup(&request).await.unwrap();
+    commands::cleanup(&harness.scheduler, &request).await.unwrap();
     harness.expect("k", 30, None).await;
 }
 
@@ -393,7 +398,7 @@ async fn cached_gap_does_not_hide_a_rollback_from_a_late_lock_request() {
     cache.fill(Vec::new()).unwrap().load(&harness.kv.snapshot_now()).unwrap();
     let newest = view(&harness).unwrap().newest(Key::from_raw(&b("k")).encoded(), Timestamp(30), &mut 0);
     assert_eq!(newest, Some((Timestamp(20), None)));
-    assert!(harness.scheduler.lock_read(&exclusive(20, &["k"])).await.is_err());
+    assert!(commands::lock_read(&harness.scheduler, &exclusive(20, &["k"])).await.is_err());
 }
 
 #[tokio::test]

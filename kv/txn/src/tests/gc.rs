@@ -9,7 +9,8 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, mutation, put};
-use crate::gc::{find_garbage, gc_rule_for, is_due};
+use crate::commands;
+use crate::gc::{collect_garbage, find_garbage, gc_rule_for, is_due};
 use crate::mvcc::key::Key;
 
 /// A value that is too long to be inlined in its write record.
@@ -26,7 +27,7 @@ impl TxnHarness {
 
     /// Like `collect_garbage`, but also returns the progress at the end.
     async fn sweep(&self, safe_point: u64) -> (usize, GcProgress) {
-        self.scheduler.raise_safe_point(Timestamp(safe_point));
+        self.scheduler.timestamps().raise_safe_point(Timestamp(safe_point));
         let ctx = Context::default();
         let mut count = 0;
         let mut sweep = GcProgress { safe_point, resume_key: Some(Bytes::new()), ..GcProgress::default() };
@@ -34,14 +35,14 @@ impl TxnHarness {
             let snapshot = self.scheduler.snapshot(&ctx).await.unwrap();
             let (keys, _) = find_garbage(&snapshot, &mut sweep).unwrap();
             count += keys.len();
-            while self.scheduler.collect_garbage(&ctx, &keys, Timestamp(safe_point)).await.unwrap() {}
+            while collect_garbage(&self.scheduler, &ctx, &keys, Timestamp(safe_point)).await.unwrap() {}
         }
         (count, sweep)
     }
 
     async fn versions(&self, key: &str) -> (usize, usize) {
         let req = MvccGetByKeyRequest { key: super::b(key), ..Default::default() };
-        let info = self.scheduler.mvcc_get_by_key(&req).await.unwrap().info.unwrap_or_default();
+        let info = commands::mvcc_get_by_key(&self.scheduler, &req).await.unwrap().info.unwrap_or_default();
         (info.writes.len(), info.values.len())
     }
 }

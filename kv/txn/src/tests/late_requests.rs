@@ -6,6 +6,7 @@ use rutile_proto::kvrpcpb::*;
 use super::lock_read::exclusive;
 use super::pessimistic::pessimistic_prewrite;
 use super::{TxnHarness, b, lock_request, mutation, prewrite_request, put};
+use crate::commands;
 
 /// Returns the status of transaction 10 after forcing a decision, as a resolver does once its locks have expired.
 async fn decide(s: &TxnHarness, primary: &str) -> CheckTxnStatusResponse {
@@ -16,7 +17,7 @@ async fn decide(s: &TxnHarness, primary: &str) -> CheckTxnStatusResponse {
         rollback_if_not_exist: true,
         ..Default::default()
     };
-    s.scheduler.check_txn_status(&request).await.unwrap()
+    commands::check_txn_status(&s.scheduler, &request).await.unwrap()
 }
 
 /// Commits transaction 10 on `a` at 20, and another on top of it.
@@ -41,7 +42,7 @@ fn unlocked_write(key: &str) -> PrewriteRequest {
 #[tokio::test]
 async fn lock_is_refused_after_the_commit() {
     let s = with_commit().await;
-    assert!(s.scheduler.lock_read(&exclusive(10, &["a"])).await.is_err());
+    assert!(commands::lock_read(&s.scheduler, &exclusive(10, &["a"])).await.is_err());
     let mut forced = lock_request(10, 10, &["a"]);
     forced.set_wake_up_mode(PessimisticLockWakeUpMode::WakeUpModeForceLock);
     assert!(s.lock(forced).await.is_err());
@@ -55,9 +56,9 @@ async fn record_decides_despite_a_late_lock() {
     lock_blindly(&s).await;
     assert!(s.rollback(10, &["a"]).await.is_err());
     let cleanup = CleanupRequest { key: b("a"), start_version: 10, ..Default::default() };
-    assert_eq!(s.scheduler.cleanup(&cleanup).await.unwrap().commit_version, 20);
+    assert_eq!(commands::cleanup(&s.scheduler, &cleanup).await.unwrap().commit_version, 20);
     let check = CheckSecondaryLocksRequest { keys: vec![b("a")], start_version: 10, ..Default::default() };
-    assert_eq!(s.scheduler.check_secondary_locks(&check).await.unwrap().commit_ts, 20);
+    assert_eq!(commands::check_secondary_locks(&s.scheduler, &check).await.unwrap().commit_ts, 20);
     lock_blindly(&s).await;
     let prewrite = PrewriteRequest { try_one_pc: true, ..pessimistic_prewrite(10, 10, vec![put("a", "1")]) };
     assert_eq!(s.prewrite(prewrite).await.unwrap().one_pc_commit_ts, 20);

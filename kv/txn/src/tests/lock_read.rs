@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::pessimistic::{pessimistic_prewrite, wait_for_waiters};
 use super::{TxnHarness, b, lock_request, mutation, prewrite_request, put};
+use crate::commands;
 
 /// A TTL that outlasts every test.
 pub const TTL_MS: u64 = 3_600_000;
@@ -84,14 +85,14 @@ impl TxnHarness {
 
     /// Sends a request that must not be blocked.
     pub async fn grant(&self, req: LockReadRequest) -> LockReadResponse {
-        let response = self.scheduler.lock_read(&req).await.unwrap();
+        let response = commands::lock_read(&self.scheduler, &req).await.unwrap();
         assert!(response.blocked_by.is_none() && response.error.is_none(), "{response:?}");
         response
     }
 
     /// Sends a request and returns the transaction that blocks it.
     pub async fn blocker(&self, req: LockReadRequest) -> Option<u64> {
-        self.scheduler.lock_read(&req).await.unwrap().blocked_by.map(|info| info.lock_version)
+        commands::lock_read(&self.scheduler, &req).await.unwrap().blocked_by.map(|info| info.lock_version)
     }
 
     pub async fn update(
@@ -109,7 +110,7 @@ impl TxnHarness {
             lock_ttl: 2 * TTL_MS,
             ..Default::default()
         };
-        self.scheduler.update_locks(&req).await.map(drop).map_err(|error| error.split().unwrap())
+        commands::update_locks(&self.scheduler, &req).await.map(drop).map_err(|error| error.split().unwrap())
     }
 
     async fn release(&self, start_ts: u64, keys: &[&str]) {
@@ -123,7 +124,8 @@ impl TxnHarness {
             LockReadRequest { on_conflict: OnConflict::Wait as i32, wait_timeout_ms: TTL_MS, ..req };
         tokio::spawn(async move {
             loop {
-                let mut response = scheduler.lock_read(&req).await.map_err(|error| error.split().unwrap())?;
+                let mut response =
+                    commands::lock_read(&scheduler, &req).await.map_err(|error| error.split().unwrap())?;
                 if response.wait_ticket == 0 {
                     return response.error.take().map_or(Ok(response), Err);
                 }
@@ -154,11 +156,14 @@ async fn large_transaction_is_reported_before_the_wait() {
         wait_timeout_ms: TTL_MS,
         ..exclusive(20, &["a"])
     };
-    let first = s.scheduler.lock_read(&req).now_or_never().expect("the first request does not wait").unwrap();
+    let first = commands::lock_read(&s.scheduler, &req)
+        .now_or_never()
+        .expect("the first request does not wait")
+        .unwrap();
     assert_eq!(first.blocked_by.map(|lock| lock.lock_version), Some(10));
     assert_ne!(first.wait_ticket, 0);
     let resumed = LockReadRequest { wait_ticket: first.wait_ticket, ..req };
-    assert!(s.scheduler.lock_read(&resumed).now_or_never().is_none());
+    assert!(commands::lock_read(&s.scheduler, &resumed).now_or_never().is_none());
 }
 
 #[tokio::test]
@@ -422,7 +427,7 @@ async fn last_request_of_a_wait_leaves_the_queue() {
     s.grant(exclusive(10, &["a"])).await;
     let req =
         LockReadRequest { on_conflict: OnConflict::Wait as i32, wait_timeout_ms: 1, ..exclusive(20, &["a"]) };
-    let response = s.scheduler.lock_read(&req).await.unwrap();
+    let response = commands::lock_read(&s.scheduler, &req).await.unwrap();
     assert_eq!((response.blocked_by.unwrap().lock_version, response.wait_ticket), (10, 0));
     assert_eq!(s.scheduler.lock_wait().waiter_count(), 0);
 }
@@ -460,12 +465,12 @@ async fn range_locks_expire_unless_renewed() {
     s.grant(scan(11, "x", "z")).await;
     s.update(11, Action::Renew, &[], &[range("x", "z")]).await.unwrap();
     let waiter = s.queue(exclusive(20, &["c"])).await;
-    s.scheduler.observe_pd_timestamp(Timestamp::compose(TTL_MS + 1, 0));
+    s.scheduler.timestamps().observe_pd_timestamp(Timestamp::compose(TTL_MS + 1, 0));
     assert_eq!(s.blocker(exclusive(30, &["y"])).await, Some(11));
     waiter.await.unwrap().unwrap();
     s.release(20, &["c"]).await;
-    s.scheduler.observe_pd_timestamp(Timestamp::compose(2 * TTL_MS + 1, 0));
-    s.scheduler.sweep_range_locks();
+    s.scheduler.timestamps().observe_pd_timestamp(Timestamp::compose(2 * TTL_MS + 1, 0));
+    s.scheduler.range_locks().sweep_range_locks();
     assert_eq!(s.scheduler.memory_locks().bytes(), 0);
 }
 
@@ -473,7 +478,7 @@ async fn range_locks_expire_unless_renewed() {
 async fn scan_must_lie_in_the_region() {
     let s = TxnHarness::with_rows(&["a"]).await;
     s.kv.set_end(b"m");
-    let error = s.scheduler.lock_read(&scan(10, "a", "n")).await.unwrap_err();
+    let error = commands::lock_read(&s.scheduler, &scan(10, "a", "n")).await.unwrap_err();
     assert!(error.split().unwrap_err().key_not_in_region.is_some());
     s.grant(scan(10, "a", "m")).await;
 }
@@ -518,7 +523,7 @@ async fn reads_report_what_a_locking_read_would_wait_for() {
     let get = async |key: &str| {
         let context = Some(Context { region_id: 1, report_locks: true, ..Default::default() });
         let req = GetRequest { context, key: b(key), version: 20, ..Default::default() };
-        s.scheduler.get(&req).await.map_err(|error| error.split().unwrap())
+        commands::get(&s.scheduler, &req).await.map_err(|error| error.split().unwrap())
     };
     assert_eq!(get("a").await.unwrap_err().locked.unwrap().lock_version, 10);
     assert_eq!(get("b").await.unwrap_err().locked.unwrap().lock_version, 11);

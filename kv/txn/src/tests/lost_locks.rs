@@ -7,6 +7,7 @@ use rutile_proto::kvrpcpb::*;
 use super::lock_read::{exclusive, range, scan, shared};
 use super::pessimistic::pessimistic_prewrite;
 use super::{TxnHarness, b, prewrite_request, put};
+use crate::commands;
 
 fn one_phase(start_ts: u64, key: &str, range_lock: RangeLock) -> PrewriteRequest {
     let req = pessimistic_prewrite(start_ts, start_ts, vec![put(key, "2")]);
@@ -34,10 +35,24 @@ async fn lost_key_lock_is_not_restored_even_by_a_copy_of_its_request() {
         ..Default::default()
     };
     for _ in 0..2 {
-        assert!(s.scheduler.lock_read(&relock).await.unwrap_err().split().unwrap().lock_lost.is_some());
+        assert!(
+            commands::lock_read(&s.scheduler, &relock)
+                .await
+                .unwrap_err()
+                .split()
+                .unwrap()
+                .lock_lost
+                .is_some()
+        );
         assert!(s.prewrite(prewrite.clone()).await.unwrap_err().lock_lost.is_some());
         assert!(
-            s.scheduler.update_locks(&validation).await.unwrap_err().split().unwrap().lock_lost.is_some()
+            commands::update_locks(&s.scheduler, &validation)
+                .await
+                .unwrap_err()
+                .split()
+                .unwrap()
+                .lock_lost
+                .is_some()
         );
         s.grant(exclusive(10, &["a"])).await;
     }
@@ -76,7 +91,10 @@ async fn evicted_range_lock_is_lost() {
     let s = TxnHarness::with_rows(&["a"]).await;
     let context = Some(Context { lease_id: 7, ..Default::default() });
     let granted = s.grant(LockReadRequest { context, ..scan(10, "a", "c") }).await.range_locks;
-    assert_eq!(s.scheduler.lock_read(&exclusive(20, &["b"])).await.unwrap().blocked_by.unwrap().lease_id, 7);
+    assert_eq!(
+        commands::lock_read(&s.scheduler, &exclusive(20, &["b"])).await.unwrap().blocked_by.unwrap().lease_id,
+        7
+    );
     s.update(10, Action::Evict, &[], &[]).await.unwrap();
     s.grant(exclusive(20, &["b"])).await;
     assert!(s.update(10, Action::Validate, &[], &granted).await.unwrap_err().lock_lost.is_some());
@@ -89,7 +107,7 @@ async fn skipped_range_lock_is_reported_with_its_lease() {
     s.grant(LockReadRequest { context, ..scan(10, "a", "c") }).await;
     for req in [exclusive(20, &["a"]), scan(20, "a", "c")] {
         let req = LockReadRequest { on_conflict: OnConflict::Skip as i32, ..req };
-        let skipped = s.scheduler.lock_read(&req).await.unwrap().skipped_locks;
+        let skipped = commands::lock_read(&s.scheduler, &req).await.unwrap().skipped_locks;
         assert_eq!(skipped.iter().map(|lock| lock.lease_id).collect::<Vec<_>>(), [7]);
     }
 }
@@ -105,7 +123,7 @@ async fn writes_after_a_validation_or_a_release_commit_later() {
             commit_version: 2_000_000,
             ..Default::default()
         };
-        s.scheduler.update_locks(&req).await.unwrap();
+        commands::update_locks(&s.scheduler, &req).await.unwrap();
         s.update(10, Action::Release, &[], &req.range_locks).await.unwrap();
         let insert = PrewriteRequest { try_one_pc: true, ..prewrite_request(20, vec![put("m", "1")]) };
         assert!(s.prewrite(insert).await.unwrap().one_pc_commit_ts > 2_000_000, "{action:?}");

@@ -23,6 +23,7 @@ use rutile_proto::kvrpcpb::*;
 
 use super::scheduler::Scheduler;
 use super::scheduler::test_kv::{TestKv, test_scheduler};
+use crate::commands;
 use crate::mvcc::key::Key;
 
 /// Test harness that wraps the commands with concise arguments.
@@ -71,12 +72,12 @@ impl TxnHarness {
     pub fn new() -> Self {
         let (scheduler, kv) = test_scheduler();
         // Tests choose their own timestamps, so treat the whole first second as already allocated.
-        scheduler.observe_pd_timestamp(Timestamp::compose(1000, 0));
+        scheduler.timestamps().observe_pd_timestamp(Timestamp::compose(1000, 0));
         TxnHarness { scheduler, kv }
     }
 
     pub async fn prewrite(&self, req: PrewriteRequest) -> Result<PrewriteResponse, KeyError> {
-        match self.scheduler.prewrite(req).await {
+        match commands::prewrite(&self.scheduler, req).await {
             Ok(mut r) if !r.errors.is_empty() => Err(r.errors.remove(0)),
             Ok(r) => Ok(r),
             Err(e) => Err(e.split().expect("a key error")),
@@ -90,18 +91,18 @@ impl TxnHarness {
             keys: keys.iter().map(|k| b(k)).collect(),
             ..Default::default()
         };
-        self.scheduler.commit(&req).await.map(|_| ()).map_err(|e| e.split().unwrap())
+        commands::commit(&self.scheduler, &req).await.map(|_| ()).map_err(|e| e.split().unwrap())
     }
 
     pub async fn rollback(&self, start_ts: u64, keys: &[&str]) -> Result<(), KeyError> {
         let keys = keys.iter().map(|k| b(k)).collect();
         let req = BatchRollbackRequest { start_version: start_ts, keys, ..Default::default() };
-        self.scheduler.batch_rollback(&req).await.map(|_| ()).map_err(|e| e.split().unwrap())
+        commands::batch_rollback(&self.scheduler, &req).await.map(|_| ()).map_err(|e| e.split().unwrap())
     }
 
     pub async fn get(&self, key: &str, ts: u64) -> Result<Option<String>, KeyError> {
         let req = GetRequest { key: b(key), version: ts, ..Default::default() };
-        match self.scheduler.get(&req).await {
+        match commands::get(&self.scheduler, &req).await {
             Ok(r) if r.not_found => Ok(None),
             Ok(r) => Ok(Some(String::from_utf8(r.value.to_vec()).unwrap())),
             Err(e) => Err(e.split().unwrap()),
@@ -122,7 +123,7 @@ impl TxnHarness {
     }
 
     pub async fn lock(&self, req: PessimisticLockRequest) -> Result<PessimisticLockResponse, KeyError> {
-        match self.scheduler.pessimistic_lock(req).await {
+        match commands::pessimistic_lock(&self.scheduler, req).await {
             Ok(mut r) if !r.errors.is_empty() => Err(r.errors.remove(0)),
             Ok(r) => Ok(r),
             Err(e) => Err(e.split().unwrap()),
@@ -130,7 +131,7 @@ impl TxnHarness {
     }
 
     pub async fn scan(&self, req: ScanRequest) -> Vec<String> {
-        let pairs = self.scheduler.scan(&req, no_rows).await.unwrap().pairs;
+        let pairs = commands::scan(&self.scheduler, &req, no_rows).await.unwrap().pairs;
         let text = |b: &Bytes| String::from_utf8(b.to_vec()).unwrap();
         let show = |p: &KvPair| match &p.error {
             Some(e) => format!("locked by {}", e.locked.as_ref().unwrap().lock_version),
@@ -141,7 +142,7 @@ impl TxnHarness {
 
     pub async fn locks(&self, max_ts: u64) -> Vec<LockInfo> {
         let req = ScanLockRequest { max_version: max_ts, ..Default::default() };
-        self.scheduler.scan_lock(&req).await.unwrap().locks
+        commands::scan_lock(&self.scheduler, &req).await.unwrap().locks
     }
 }
 

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, b, lock_request, mutation, prewrite_request};
+use crate::commands;
 
 const KEYS: [&str; 6] = ["a", "aa", "b", "bbbbbbbb", "c", "d"];
 
@@ -111,7 +112,7 @@ async fn check(s: &TxnHarness, model: &Model, ts: u64) {
     let expected: Vec<_> = KEYS.iter().filter_map(|k| visible(k).map(|v| format!("{k}={v}"))).collect();
     for k in KEYS {
         let req = GetRequest { context: context.clone(), key: b(k), version: ts, ..Default::default() };
-        let got = s.scheduler.get(&req).await.unwrap();
+        let got = commands::get(&s.scheduler, &req).await.unwrap();
         let got = (!got.not_found).then(|| String::from_utf8(got.value.to_vec()).unwrap());
         assert_eq!(got, visible(k), "{k} at {ts}");
     }

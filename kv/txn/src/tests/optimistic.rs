@@ -5,6 +5,7 @@ use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, b, mutation, no_rows, prewrite_request, put};
+use crate::commands;
 
 #[tokio::test]
 async fn versions_become_visible_at_their_commit() {
@@ -38,10 +39,10 @@ async fn locks_block_readers_above_their_start() {
         Some(Context { resolved_locks: resolved, committed_locks: committed, ..Default::default() })
     };
     let get = |context| GetRequest { key: b("b"), version: 50, context, ..Default::default() };
-    assert_eq!(s.scheduler.get(&get(ctx(vec![30], vec![]))).await.unwrap().value, b("1"));
-    assert_eq!(s.scheduler.get(&get(ctx(vec![], vec![30]))).await.unwrap().value, b("2"));
+    assert_eq!(commands::get(&s.scheduler, &get(ctx(vec![30], vec![]))).await.unwrap().value, b("1"));
+    assert_eq!(commands::get(&s.scheduler, &get(ctx(vec![], vec![30]))).await.unwrap().value, b("2"));
     let rc = Context { isolation_level: IsolationLevel::Rc as i32, ..Default::default() };
-    assert_eq!(s.scheduler.get(&get(Some(rc))).await.unwrap().value, b("1"));
+    assert_eq!(commands::get(&s.scheduler, &get(Some(rc))).await.unwrap().value, b("1"));
 }
 
 #[tokio::test]
@@ -62,8 +63,9 @@ async fn prewrite_conflicts() {
     s.expect("c", 50, None).await;
     assert_eq!(s.locks(100).await.len(), 2, "a failed prewrite writes nothing");
     // All locked keys are reported.
-    let response =
-        s.scheduler.prewrite(prewrite_request(40, vec![put("a", "3"), put("b", "3")])).await.unwrap();
+    let response = commands::prewrite(&s.scheduler, prewrite_request(40, vec![put("a", "3"), put("b", "3")]))
+        .await
+        .unwrap();
     assert_eq!(response.errors.len(), 2);
     // Prewrite is idempotent.
     s.prewrite(prewrite_request(30, vec![put("a", "2")])).await.unwrap();
@@ -147,14 +149,14 @@ async fn cleanup_respects_lock_ttl() {
     let cleanup =
         |current_ts| CleanupRequest { key: b("a"), start_version: start, current_ts, ..Default::default() };
     s.prewrite(prewrite_request(start, vec![put("a", "1")])).await.unwrap();
-    let alive = s.scheduler.cleanup(&cleanup(110 << 18)).await.unwrap_err().split().unwrap();
+    let alive = commands::cleanup(&s.scheduler, &cleanup(110 << 18)).await.unwrap_err().split().unwrap();
     assert!(alive.locked.is_some());
-    s.scheduler.cleanup(&cleanup(111 << 18)).await.unwrap();
-    s.scheduler.cleanup(&cleanup(0)).await.unwrap();
+    commands::cleanup(&s.scheduler, &cleanup(111 << 18)).await.unwrap();
+    commands::cleanup(&s.scheduler, &cleanup(0)).await.unwrap();
     assert!(s.prewrite(prewrite_request(start, vec![put("a", "1")])).await.is_err());
     s.write(start + 1, start + 2, vec![put("c", "1")]).await;
     let after_commit = CleanupRequest { key: b("c"), start_version: start + 1, ..Default::default() };
-    assert_eq!(s.scheduler.cleanup(&after_commit).await.unwrap().commit_version, start + 2);
+    assert_eq!(commands::cleanup(&s.scheduler, &after_commit).await.unwrap().commit_version, start + 2);
 }
 
 #[tokio::test]
@@ -172,7 +174,7 @@ async fn changed_since_scan_returns_changed_keys() {
     assert_eq!(s.scan(changed(35, 40, 10)).await, Vec::<String>::new());
     s.prewrite(prewrite_request(50, vec![put("f", "1")])).await.unwrap();
     assert_eq!(s.scan(changed(35, 45, 10)).await, Vec::<String>::new());
-    let locked = s.scheduler.scan(&changed(35, 60, 10), no_rows).await.unwrap().error.unwrap();
+    let locked = commands::scan(&s.scheduler, &changed(35, 60, 10), no_rows).await.unwrap().error.unwrap();
     assert_eq!(locked.locked.unwrap().lock_version, 50);
     let bypass = Context { resolved_locks: vec![50], ..Default::default() };
     let passed = ScanRequest { context: Some(bypass), ..changed(35, 60, 10) };
@@ -216,7 +218,8 @@ async fn scans_respect_bounds_limits_and_direction() {
     s.kv.set_end(b"c");
     assert_eq!(s.scan(scan("", "z", 10, 99, false)).await, ["a=a", "b=b"]);
     assert_eq!(s.scan(scan("z", "", 10, 99, true)).await, ["b=b", "a=a"]);
-    let outside = s.scheduler.get(&GetRequest { key: b("c"), version: 1, ..Default::default() }).await;
+    let outside =
+        commands::get(&s.scheduler, &GetRequest { key: b("c"), version: 1, ..Default::default() }).await;
     assert!(outside.unwrap_err().split().unwrap_err().key_not_in_region.is_some());
 }
 
@@ -226,11 +229,13 @@ async fn batch_get_reports_keys_and_locks() {
     s.write(10, 20, vec![put("a", "1"), put("b", "2")]).await;
     s.prewrite(prewrite_request(30, vec![put("c", "3")])).await.unwrap();
     let keys = ["c", "b", "x", "a"].map(b).to_vec();
-    let response = s
-        .scheduler
-        .batch_get(&BatchGetRequest { keys, version: 40, ..Default::default() }, no_rows)
-        .await
-        .unwrap();
+    let response = commands::batch_get(
+        &s.scheduler,
+        &BatchGetRequest { keys, version: 40, ..Default::default() },
+        no_rows,
+    )
+    .await
+    .unwrap();
     assert!(response.pairs[0].error.as_ref().unwrap().locked.is_some());
     assert_eq!((&response.pairs[1].value, &response.pairs[2].value), (&b("2"), &b("1")));
     assert_eq!(response.pairs.len(), 3);
@@ -254,14 +259,14 @@ async fn responses_respect_max_bytes() {
             (2000, 2, 2, false),
             (9000, 10, 5, false),
         ] {
-            let response = s.scheduler.scan(&scan(max_bytes, limit), no_rows).await.unwrap();
+            let response = commands::scan(&s.scheduler, &scan(max_bytes, limit), no_rows).await.unwrap();
             assert_eq!((response.pairs.len(), response.cut_short), (pairs, cut_short), "{max_bytes} {limit}");
         }
     }
     let keys = ["e", "x", "a", "y", "b"].map(b).to_vec();
     for (max_bytes, pairs, left_off) in [(0, 3, 0), (1, 1, 4), (1500, 2, 2), (9000, 3, 0)] {
         let get = BatchGetRequest { keys: keys.clone(), version: 99, max_bytes, ..Default::default() };
-        let response = s.scheduler.batch_get(&get, no_rows).await.unwrap();
+        let response = commands::batch_get(&s.scheduler, &get, no_rows).await.unwrap();
         assert_eq!((response.pairs.len(), response.left_off), (pairs, left_off), "{max_bytes}");
     }
 }

@@ -6,6 +6,7 @@ use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, b, lock_request, mutation, prewrite_request, put};
+use crate::commands;
 
 pub fn pessimistic_prewrite(start_ts: u64, for_update_ts: u64, mutations: Vec<Mutation>) -> PrewriteRequest {
     let actions = vec![PessimisticAction::DoPessimisticCheck as i32; mutations.len()];
@@ -19,7 +20,7 @@ impl TxnHarness {
         let keys = keys.iter().map(|k| b(k)).collect();
         let req =
             PessimisticRollbackRequest { start_version: start_ts, for_update_ts, keys, ..Default::default() };
-        assert!(self.scheduler.pessimistic_rollback(&req).await.unwrap().errors.is_empty());
+        assert!(commands::pessimistic_rollback(&self.scheduler, &req).await.unwrap().errors.is_empty());
     }
 }
 
@@ -87,8 +88,10 @@ async fn locks_all_keys_or_none() {
     let locked = e.locked.unwrap();
     assert_eq!((locked.lock_version, locked.lock_type()), (10, Op::PessimisticLock));
     s.lock(lock_request(11, 11, &["d"])).await.unwrap();
-    let blocked =
-        s.scheduler.pessimistic_lock(lock_request(20, 20, &["a", "b", "c", "d"])).await.unwrap().errors;
+    let blocked = commands::pessimistic_lock(&s.scheduler, lock_request(20, 20, &["a", "b", "c", "d"]))
+        .await
+        .unwrap()
+        .errors;
     let keys: Vec<_> = blocked.into_iter().map(|e| e.locked.unwrap().key).collect();
     assert_eq!(keys, [b("b"), b("d")], "a no-wait request reports all conflicting locks");
     s.unlock(11, 11, &["d"]).await;
@@ -160,7 +163,7 @@ async fn waiter_acquires_lock_after_release() {
     let waiting = {
         let scheduler = s.scheduler.clone();
         let req = PessimisticLockRequest { wait_timeout: 0, ..lock_request(20, 20, &["a"]) };
-        tokio::spawn(async move { scheduler.pessimistic_lock(req).await })
+        tokio::spawn(async move { commands::pessimistic_lock(&scheduler, req).await })
     };
     wait_for_waiters(&s, 1).await;
     s.unlock(10, 10, &["a"]).await;
@@ -170,7 +173,7 @@ async fn waiter_acquires_lock_after_release() {
     let waiting = {
         let scheduler = s.scheduler.clone();
         let req = PessimisticLockRequest { wait_timeout: 500, ..lock_request(21, 21, &["a"]) };
-        tokio::spawn(async move { scheduler.pessimistic_lock(req).await })
+        tokio::spawn(async move { commands::pessimistic_lock(&scheduler, req).await })
     };
     wait_for_waiters(&s, 1).await;
     s.prewrite(pessimistic_prewrite(20, 20, vec![put("a", "1")])).await.unwrap();
@@ -198,7 +201,7 @@ async fn transaction_that_closes_a_cycle_is_the_victim() {
     let waiting = {
         let scheduler = s.scheduler.clone();
         let req = PessimisticLockRequest { wait_timeout: 0, ..lock_request(10, 10, &["b"]) };
-        tokio::spawn(async move { scheduler.pessimistic_lock(req).await })
+        tokio::spawn(async move { commands::pessimistic_lock(&scheduler, req).await })
     };
     wait_for_waiters(&s, 1).await;
     let closing = PessimisticLockRequest { wait_timeout: 0, ..lock_request(20, 20, &["a"]) };

@@ -6,7 +6,7 @@ use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, b, prewrite_request, put};
-use crate::{Error, Result};
+use crate::{Error, Result, commands};
 
 type Commit<'a> = BoxFuture<'a, Result<PrewriteResponse>>;
 
@@ -14,7 +14,7 @@ fn lock(harness: &TxnHarness, start_ts: u64, pipelined: bool) -> BoxFuture<'_, L
     let keys = vec![lock_read_request::Key { key: b("k"), ..Default::default() }];
     let request =
         LockReadRequest { start_version: start_ts, lock_ttl: 10_000, keys, pipelined, ..Default::default() };
-    async move { harness.scheduler.lock_read(&request).await.unwrap() }.boxed()
+    async move { commands::lock_read(&harness.scheduler, &request).await.unwrap() }.boxed()
 }
 
 /// Starts to commit the value that `read` has returned, with an `x` appended.
@@ -28,7 +28,7 @@ fn append<'a>(harness: &'a TxnHarness, start_ts: u64, read: &LockReadResponse) -
         pending_versions: read.pending_versions.clone(),
         ..prewrite_request(start_ts, vec![put("k", &value)])
     };
-    harness.scheduler.prewrite(request).boxed()
+    commands::prewrite(&harness.scheduler, request).boxed()
 }
 
 /// Proposes a pipeline of `count` appends.
@@ -75,7 +75,7 @@ async fn failed_commit_fails_its_successors() {
         pending_versions: late_read.pending_versions.clone(),
         ..Default::default()
     };
-    let mut confirmed = harness.scheduler.update_locks(&confirmation).boxed();
+    let mut confirmed = commands::update_locks(&harness.scheduler, &confirmation).boxed();
     assert!((&mut confirmed).now_or_never().is_none());
     [true, false, true].into_iter().for_each(|is_accepted| harness.kv.finish_next(is_accepted));
     let results: Vec<bool> = futures::future::join_all(commits).await.iter().map(Result::is_ok).collect();

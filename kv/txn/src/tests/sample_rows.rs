@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, b, mutation, prewrite_request, put};
+use crate::commands;
 
 /// Writes 3,000 keys in two distant clusters, deletes a third, and returns the others.
 async fn fill(harness: &TxnHarness) -> BTreeSet<Bytes> {
@@ -37,7 +38,7 @@ async fn pages_of_a_full_read_have_each_row_once() {
     let mut keys = Vec::<Bytes>::new();
     let mut pages = 0;
     while request.start_key < request.end_key {
-        let response = harness.scheduler.sample_rows(&request).await.unwrap();
+        let response = commands::sample_rows(&harness.scheduler, &request).await.unwrap();
         assert_eq!(
             (response.rows, response.scanned_rows),
             (response.pairs.len() as f64, response.pairs.len() as u64)
@@ -57,7 +58,7 @@ async fn cells_give_an_unbiased_sample_of_the_existing_rows() {
     let mut keys = Vec::<Bytes>::new();
     for seed in 0..SEEDS {
         let request = SampleRowsRequest { seed, ..request(0.1, 0.02) };
-        let response = harness.scheduler.sample_rows(&request).await.unwrap();
+        let response = commands::sample_rows(&harness.scheduler, &request).await.unwrap();
         assert!(response.end_key == request.end_key && response.scanned_rows < 1000, "seed {seed}");
         assert!(response.cell_starts.is_sorted() && response.cell_starts.len() <= response.pairs.len());
         rows += response.rows / SEEDS as f64;
@@ -73,11 +74,12 @@ async fn cells_give_an_unbiased_sample_of_the_existing_rows() {
 async fn locks_and_invalid_rates_are_reported() {
     let harness = TxnHarness::new();
     harness.prewrite(prewrite_request(30, vec![put("k", "v")])).await.unwrap();
-    let error = harness.scheduler.sample_rows(&request(1.0, 1.0)).await.unwrap_err().split().unwrap();
+    let error =
+        commands::sample_rows(&harness.scheduler, &request(1.0, 1.0)).await.unwrap_err().split().unwrap();
     assert_eq!(error.locked.map(|lock| lock.lock_version), Some(30));
     harness.commit(30, 31, &["k"]).await.unwrap();
-    assert_eq!(harness.scheduler.sample_rows(&request(0.0, 0.0)).await.unwrap().scanned_rows, 1);
+    assert_eq!(commands::sample_rows(&harness.scheduler, &request(0.0, 0.0)).await.unwrap().scanned_rows, 1);
     for rate in [-0.5, 1.5, f64::NAN] {
-        assert!(harness.scheduler.sample_rows(&request(rate, 0.0)).await.is_err(), "{rate}");
+        assert!(commands::sample_rows(&harness.scheduler, &request(rate, 0.0)).await.is_err(), "{rate}");
     }
 }

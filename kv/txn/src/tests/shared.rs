@@ -5,6 +5,7 @@ use rutile_proto::kvrpcpb::*;
 
 use super::pessimistic::{pessimistic_prewrite, wait_for_waiters};
 use super::{TxnHarness, b, lock_request, mutation, prewrite_request, put};
+use crate::commands;
 
 fn shared_lock_request(start_ts: u64, for_update_ts: u64, keys: &[&str]) -> PessimisticLockRequest {
     let mut req = lock_request(start_ts, for_update_ts, keys);
@@ -20,7 +21,7 @@ fn spawn_waiter(
 ) -> tokio::task::JoinHandle<crate::Result<PessimisticLockResponse>> {
     let scheduler = s.scheduler.clone();
     tokio::spawn(async move {
-        scheduler.pessimistic_lock(PessimisticLockRequest { wait_timeout: 0, ..req }).await
+        commands::pessimistic_lock(&scheduler, PessimisticLockRequest { wait_timeout: 0, ..req }).await
     })
 }
 
@@ -87,7 +88,7 @@ async fn prewritten_shared_locks_coexist() {
     s.commit(10, 40, &["p"]).await.unwrap();
     s.rollback(11, &["p"]).await.unwrap();
     let resolve = ResolveLockRequest { start_version: 12, commit_version: 41, ..Default::default() };
-    s.scheduler.resolve_lock(&resolve).await.unwrap();
+    commands::resolve_lock(&s.scheduler, &resolve).await.unwrap();
     assert!(s.locks(u64::MAX).await.is_empty());
     assert_eq!(s.kv.count(Cf::Lock), 0);
     // A writer that started before these commits gets a write conflict.
@@ -173,7 +174,7 @@ async fn shared_primary_records_transaction_status() {
         advise_lock_ttl: 9000,
         ..Default::default()
     };
-    assert_eq!(s.scheduler.txn_heart_beat(&beat).await.unwrap().lock_ttl, 9000);
+    assert_eq!(commands::txn_heart_beat(&s.scheduler, &beat).await.unwrap().lock_ttl, 9000);
     for start_ts in [10, 11] {
         let mut req = pessimistic_prewrite(start_ts, start_ts, vec![mutation(Op::SharedLock, "p", "")]);
         req.primary_lock = b("p");
@@ -185,13 +186,16 @@ async fn shared_primary_records_transaction_status() {
         current_ts: 12,
         ..Default::default()
     };
-    assert_eq!(s.scheduler.check_txn_status(&status(11)).await.unwrap().lock_ttl, 9000);
+    assert_eq!(commands::check_txn_status(&s.scheduler, &status(11)).await.unwrap().lock_ttl, 9000);
     s.commit(10, 40, &["p"]).await.unwrap();
     let error = s.commit(11, 40, &["p"]).await.unwrap_err();
     assert_eq!(error.commit_ts_expired.unwrap().min_commit_ts, 41);
     s.commit(11, 41, &["p"]).await.unwrap();
     for (start_ts, commit_ts) in [(10, 40), (11, 41)] {
-        assert_eq!(s.scheduler.check_txn_status(&status(start_ts)).await.unwrap().commit_version, commit_ts);
+        assert_eq!(
+            commands::check_txn_status(&s.scheduler, &status(start_ts)).await.unwrap().commit_version,
+            commit_ts
+        );
     }
 }
 

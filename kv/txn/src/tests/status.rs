@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, b, lock_request, prewrite_request, put};
+use crate::commands;
 
 const START: u64 = 100 << 18;
 const ALIVE: u64 = 105 << 18;
@@ -23,7 +24,7 @@ fn status_request(key: &str, caller: u64, current: u64) -> CheckTxnStatusRequest
 
 impl TxnHarness {
     async fn check(&self, req: CheckTxnStatusRequest) -> (u64, u64, Action) {
-        let r = self.scheduler.check_txn_status(&req).await.unwrap();
+        let r = commands::check_txn_status(&self.scheduler, &req).await.unwrap();
         assert_eq!(r.lock_ttl > 0, r.lock_info.is_some());
         (r.commit_version, r.lock_ttl, r.action())
     }
@@ -90,14 +91,14 @@ async fn store_chooses_the_timestamp_of_a_pushed_commit() {
         ..Default::default()
     };
     for refused in [commit("a", 20, 0), commit("a", 20, 40), commit("b", 12, u64::MAX)] {
-        let error = s.scheduler.commit(&refused).await.unwrap_err().split().unwrap();
+        let error = commands::commit(&s.scheduler, &refused).await.unwrap_err().split().unwrap();
         assert!(error.commit_ts_expired.is_some(), "{refused:?}");
     }
     let request = commit("a", 20, u64::MAX);
-    let before = s.scheduler.timestamp().await.unwrap().0;
-    let commit_ts = s.scheduler.commit(&request).await.unwrap().commit_version;
+    let before = s.scheduler.timestamps().allocate().await.unwrap().0;
+    let commit_ts = commands::commit(&s.scheduler, &request).await.unwrap().commit_version;
     assert!(commit_ts > before);
-    assert_eq!(s.scheduler.commit(&request).await.unwrap().commit_version, commit_ts);
+    assert_eq!(commands::commit(&s.scheduler, &request).await.unwrap().commit_version, commit_ts);
     s.expect("a", commit_ts - 1, None).await;
     s.expect("a", commit_ts, Some("1")).await;
 }
@@ -113,7 +114,7 @@ async fn paused_push_waits_for_the_commit() {
         pause_pushes_ms: u64::MAX,
         ..Default::default()
     };
-    s.scheduler.txn_heart_beat(&pause).await.unwrap();
+    commands::txn_heart_beat(&s.scheduler, &pause).await.unwrap();
     assert_eq!(s.check(status_request("a", 0, ALIVE)).await, (0, 10, Action::NoAction));
     // The reader is polled first. No timer can fire before the commit has its latch.
     let reader = s.check(status_request("a", START + 10, ALIVE));
@@ -125,7 +126,11 @@ async fn paused_push_waits_for_the_commit() {
 #[tokio::test]
 async fn missing_locks() {
     let s = TxnHarness::new();
-    let e = s.scheduler.check_txn_status(&status_request("a", 0, ALIVE)).await.unwrap_err().split().unwrap();
+    let e = commands::check_txn_status(&s.scheduler, &status_request("a", 0, ALIVE))
+        .await
+        .unwrap_err()
+        .split()
+        .unwrap();
     assert_eq!(e.txn_not_found.unwrap().start_ts, START);
     let mut req = status_request("a", 0, ALIVE);
     req.rollback_if_not_exist = true;
@@ -155,7 +160,7 @@ async fn primary_mismatch_is_reported() {
     s.prewrite(prewrite_request(START, vec![put("a", "1"), put("b", "1")])).await.unwrap();
     let mut req = status_request("b", 0, ALIVE);
     req.verify_is_primary = true;
-    let e = s.scheduler.check_txn_status(&req).await.unwrap_err().split().unwrap();
+    let e = commands::check_txn_status(&s.scheduler, &req).await.unwrap_err().split().unwrap();
     assert_eq!(e.primary_mismatch.unwrap().lock_info.unwrap().primary_lock, b("a"));
 }
 
@@ -172,15 +177,15 @@ async fn secondaries_determine_async_commit_status() {
         start_version: START,
         ..Default::default()
     };
-    let locked = s.scheduler.check_secondary_locks(&secondaries(&["a", "b"])).await.unwrap();
+    let locked = commands::check_secondary_locks(&s.scheduler, &secondaries(&["a", "b"])).await.unwrap();
     assert_eq!((locked.locks.len(), locked.commit_ts), (2, 0));
     assert_eq!(locked.locks[0].secondaries, [b("b")]);
-    let missing = s.scheduler.check_secondary_locks(&secondaries(&["b", "c"])).await.unwrap();
+    let missing = commands::check_secondary_locks(&s.scheduler, &secondaries(&["b", "c"])).await.unwrap();
     assert_eq!((missing.locks.len(), missing.commit_ts), (0, 0));
     assert!(s.prewrite(prewrite_request(START, vec![put("c", "1")])).await.is_err());
     let commit_ts = locked.locks.iter().map(|l| l.min_commit_ts).max().unwrap();
     s.commit(START, commit_ts, &["a"]).await.unwrap();
-    let committed = s.scheduler.check_secondary_locks(&secondaries(&["b", "a"])).await.unwrap();
+    let committed = commands::check_secondary_locks(&s.scheduler, &secondaries(&["b", "a"])).await.unwrap();
     assert_eq!((committed.locks.len(), committed.commit_ts), (0, commit_ts));
 }
 
@@ -198,15 +203,15 @@ async fn resolving_whole_regions_and_single_keys() {
         keys: vec![b("b"), b("zzz")],
         ..Default::default()
     };
-    s.scheduler.resolve_lock(&lite).await.unwrap();
+    commands::resolve_lock(&s.scheduler, &lite).await.unwrap();
     s.expect("b", 20, Some("1")).await;
     assert_eq!(s.locks(12).await.len(), 4);
     let rest = ResolveLockRequest { start_version: 10, commit_version: 20, ..Default::default() };
-    s.scheduler.resolve_lock(&rest).await.unwrap();
+    commands::resolve_lock(&s.scheduler, &rest).await.unwrap();
     s.expect("a", 20, Some("1")).await;
     let info = |txn, status| TxnInfo { txn, status };
     let many = ResolveLockRequest { txn_infos: vec![info(11, 0), info(12, 0)], ..Default::default() };
-    s.scheduler.resolve_lock(&many).await.unwrap();
+    commands::resolve_lock(&s.scheduler, &many).await.unwrap();
     assert!(s.locks(u64::MAX).await.is_empty());
     s.expect("d", 30, None).await;
 }
@@ -221,9 +226,9 @@ async fn whole_regions_are_resolved_in_pages() {
     s.lock(lock_request(11, 11, &part(1))).await.unwrap();
     s.lock(lock_request(12, 12, &part(2))).await.unwrap();
     let commit = ResolveLockRequest { start_version: 10, commit_version: 20, ..Default::default() };
-    s.scheduler.resolve_lock(&commit).await.unwrap();
+    commands::resolve_lock(&s.scheduler, &commit).await.unwrap();
     let release = PessimisticRollbackRequest { start_version: 11, for_update_ts: 11, ..Default::default() };
-    s.scheduler.pessimistic_rollback(&release).await.unwrap();
+    commands::pessimistic_rollback(&s.scheduler, &release).await.unwrap();
     let owners: Vec<u64> = s.locks(12).await.iter().map(|lock| lock.lock_version).collect();
     assert_eq!(owners, [12; 11]);
     for key in part(0) {
@@ -242,7 +247,7 @@ async fn pages_of_locks_are_bounded_in_bytes() {
         page_start: Some(bytes::Bytes::new()),
         ..Default::default()
     };
-    assert!(s.scheduler.resolve_lock(&page).await.unwrap().next_page_start.is_some());
+    assert!(commands::resolve_lock(&s.scheduler, &page).await.unwrap().next_page_start.is_some());
     assert_eq!(s.locks(10).await.len(), 1);
 }
 
@@ -261,11 +266,14 @@ async fn concurrent_requests_resolve_different_pages() {
     };
     let locked = || async { s.locks(11).await.into_iter().map(|lock| lock.key).collect::<Vec<_>>() };
     let from_b = page(Some(rutile_proto::key::txn_pd_key(b"b").into()));
-    let (first, second) = tokio::join!(s.scheduler.resolve_lock(&from_b), s.scheduler.resolve_lock(&from_b));
+    let (first, second) = tokio::join!(
+        commands::resolve_lock(&s.scheduler, &from_b),
+        commands::resolve_lock(&s.scheduler, &from_b)
+    );
     assert_eq!(locked().await, [b("a"), b("c"), b("g")]);
     let next = first.unwrap().next_page_start.max(second.unwrap().next_page_start);
     assert!(next.is_some());
-    assert_eq!(s.scheduler.resolve_lock(&page(next)).await.unwrap().next_page_start, None);
+    assert_eq!(commands::resolve_lock(&s.scheduler, &page(next)).await.unwrap().next_page_start, None);
     assert_eq!(locked().await, [b("a"), b("c")]);
     s.expect("d", 20, Some("1")).await;
 }
@@ -282,9 +290,9 @@ async fn heartbeat_only_raises_ttl() {
     s.prewrite(prewrite_request(START, vec![put("a", "1")])).await.unwrap();
     s.lock(lock_request(START, START, &["p"])).await.unwrap();
     for key in ["a", "p"] {
-        assert_eq!(s.scheduler.txn_heart_beat(&beat(key, 100)).await.unwrap().lock_ttl, 100);
-        assert_eq!(s.scheduler.txn_heart_beat(&beat(key, 50)).await.unwrap().lock_ttl, 100);
+        assert_eq!(commands::txn_heart_beat(&s.scheduler, &beat(key, 100)).await.unwrap().lock_ttl, 100);
+        assert_eq!(commands::txn_heart_beat(&s.scheduler, &beat(key, 50)).await.unwrap().lock_ttl, 100);
     }
-    let e = s.scheduler.txn_heart_beat(&beat("z", 1)).await.unwrap_err().split().unwrap();
+    let e = commands::txn_heart_beat(&s.scheduler, &beat("z", 1)).await.unwrap_err().split().unwrap();
     assert!(e.txn_not_found.is_some());
 }

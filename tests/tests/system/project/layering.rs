@@ -67,7 +67,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "rutile",
         "backup base catalog client cluster console encryption engine health import kv-engine \
-         kv-raftstore kv-server migrate net parser pd proto schema server transfer",
+         kv-raftstore kv-server kv-txn migrate net parser pd proto schema server transfer",
     ),
 ];
 

@@ -1,43 +1,45 @@
 //! The `KvBatchGet` command.
 
+use futures::future::BoxFuture;
 use rutile_kv_raftstore::region_error::key_not_in_region;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{BatchGetRequest, BatchGetResponse, Context, KvPair, RowLookup};
 
 use super::bytes_max;
-use super::row_lookup::RowKeyDecoder;
+use super::row_lookup::{RowKeyDecoder, rows_of_entries};
 use crate::cache_fill::MissKind;
 use crate::commands::keys;
 use crate::error::{Error, Result};
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::mvcc::{Error as MvccError, ReadOptions};
-use crate::read::cached::CachedRead;
-use crate::read::replica::ReadScope;
+use crate::read::cached::{CachedRead, begin_cached_read, fill_cache};
+use crate::read::replica::{ReadScope, read_snapshot};
 use crate::scheduler::Scheduler;
+use crate::scheduler::locking::report_locks;
 
 fn pair(key: &Key, version: VersionedValue) -> KvPair {
     KvPair { key: key.raw().clone(), value: version.value, commit_ts: version.commit_ts.0, error: None }
 }
 
-impl Scheduler {
-    /// Reads several keys at one timestamp. Returns the keys that exist or are locked, in request order.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
-    pub async fn batch_get(
-        &self,
-        req: &BatchGetRequest,
-        row_keys: RowKeyDecoder,
-    ) -> Result<BatchGetResponse> {
+/// Reads several keys at one timestamp. Returns the keys that exist or are locked, in request order.
+///
+/// # Errors
+///
+/// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
+pub fn batch_get<'a>(
+    scheduler: &'a Scheduler,
+    req: &'a BatchGetRequest,
+    row_keys: RowKeyDecoder,
+) -> BoxFuture<'a, Result<BatchGetResponse>> {
+    Box::pin(async move {
         let ctx = req.context.clone().unwrap_or_default();
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         let keys = keys(&req.keys);
         if ctx.report_locks {
-            self.report_locks(&ctx, options.ts, &keys).await?;
+            report_locks(scheduler, &ctx, options.ts, &keys).await?;
         }
-        let read = self.read_keys(&ctx, &options, &keys, bytes_max(req.max_bytes)).await?;
+        let read = read_keys(scheduler, &ctx, &options, &keys, bytes_max(req.max_bytes)).await?;
         let left_off = (keys.len() - read.len()) as u32;
         let mut pairs: Vec<KvPair> = read.into_iter().flatten().collect();
         if !req.need_commit_ts {
@@ -50,73 +52,74 @@ impl Scheduler {
             let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
             let bytes_left = bytes_max(req.max_bytes).saturating_sub(bytes);
             rows =
-                Box::pin(self.rows_of_entries(&ctx, &options, row_keys, &lookup, &pairs, bytes_left)).await;
+                Box::pin(rows_of_entries(scheduler, &ctx, &options, row_keys, &lookup, &pairs, bytes_left))
+                    .await;
             rows.retain(|row| !row.key.is_empty());
         }
         Ok(BatchGetResponse { pairs, left_off, rows, ..BatchGetResponse::default() })
-    }
+    })
+}
 
-    /// Reads keys of one region, from the version cache where possible, until their size reaches `bytes_max`.
-    /// Returns an element for each key that was read: its value, the error caused by its lock, or `None`.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
-    pub(super) async fn read_keys(
-        &self,
-        ctx: &Context,
-        options: &ReadOptions,
-        keys: &[Key],
-        bytes_max: usize,
-    ) -> Result<Vec<Option<KvPair>>> {
-        let mut cached = self.begin_cached_read(ctx, options, ReadScope::Keys(keys)).await?;
-        let mut hits = match &mut cached {
-            Some(cached) => cached.try_get_all(keys, options.ts),
-            None => vec![None; keys.len()],
-        };
-        let loader = cached.as_ref().and_then(CachedRead::row_loader);
-        let snapshot = if !keys.is_empty() && hits.iter().all(Option::is_some) {
-            None
-        } else {
-            Some(self.read_snapshot(ctx, options, ReadScope::Keys(keys)).await?)
-        };
-        if let (Some(cached), Some(loader), Some(snapshot)) = (&cached, loader, &snapshot) {
-            hits = cached.load(&loader, snapshot, keys, options.ts)?;
-        }
-        self.check_safe_point(options.ts)?;
-        let mut engine = snapshot.as_ref().map(|snapshot| (snapshot, PointGetter::new(snapshot, options)));
-        let mut pairs = Vec::with_capacity(keys.len());
-        let mut bytes = 0;
-        for (key, hit) in keys.iter().zip(hits) {
-            if bytes >= bytes_max {
-                break;
-            }
-            let version = match (hit, &mut engine) {
-                (None, Some((snapshot, getter))) => {
-                    if !snapshot.contains(key.encoded()) {
-                        return Err(key_not_in_region(key.raw(), snapshot.region()).into());
-                    }
-                    let version = getter.get(key);
-                    let found = version.as_ref().ok().and_then(Option::as_ref);
-                    snapshot.count_read(1, found.map_or(0, |found| key.raw().len() + found.value.len()));
-                    version
-                }
-                (hit, _) => Ok(hit.flatten()),
-            };
-            pairs.push(match version {
-                Ok(None) => None,
-                Ok(Some(version)) => {
-                    bytes += key.raw().len() + version.value.len();
-                    Some(pair(key, version))
-                }
-                Err(e @ (MvccError::KeyIsLocked(_) | MvccError::RcCheckTs(_))) => {
-                    let error = Some(Box::new(Error::from(e).split()?));
-                    Some(KvPair { key: key.raw().clone(), error, ..KvPair::default() })
-                }
-                Err(e) => return Err(e.into()),
-            });
-        }
-        self.fill_cache(ctx, cached, MissKind::PointRead);
-        Ok(pairs)
+/// Reads keys of one region, from the version cache where possible, until their size reaches `bytes_max`.
+/// Returns an element for each key that was read: its value, the error caused by its lock, or `None`.
+///
+/// # Errors
+///
+/// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
+pub(super) async fn read_keys(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    options: &ReadOptions,
+    keys: &[Key],
+    bytes_max: usize,
+) -> Result<Vec<Option<KvPair>>> {
+    let mut cached = begin_cached_read(scheduler, ctx, options, ReadScope::Keys(keys)).await?;
+    let mut hits = match &mut cached {
+        Some(cached) => cached.try_get_all(keys, options.ts),
+        None => vec![None; keys.len()],
+    };
+    let loader = cached.as_ref().and_then(CachedRead::row_loader);
+    let snapshot = if !keys.is_empty() && hits.iter().all(Option::is_some) {
+        None
+    } else {
+        Some(read_snapshot(scheduler, ctx, options, ReadScope::Keys(keys)).await?)
+    };
+    if let (Some(cached), Some(loader), Some(snapshot)) = (&cached, loader, &snapshot) {
+        hits = cached.load(&loader, snapshot, keys, options.ts)?;
     }
+    scheduler.timestamps().check_safe_point(options.ts)?;
+    let mut engine = snapshot.as_ref().map(|snapshot| (snapshot, PointGetter::new(snapshot, options)));
+    let mut pairs = Vec::with_capacity(keys.len());
+    let mut bytes = 0;
+    for (key, hit) in keys.iter().zip(hits) {
+        if bytes >= bytes_max {
+            break;
+        }
+        let version = match (hit, &mut engine) {
+            (None, Some((snapshot, getter))) => {
+                if !snapshot.contains(key.encoded()) {
+                    return Err(key_not_in_region(key.raw(), snapshot.region()).into());
+                }
+                let version = getter.get(key);
+                let found = version.as_ref().ok().and_then(Option::as_ref);
+                snapshot.count_read(1, found.map_or(0, |found| key.raw().len() + found.value.len()));
+                version
+            }
+            (hit, _) => Ok(hit.flatten()),
+        };
+        pairs.push(match version {
+            Ok(None) => None,
+            Ok(Some(version)) => {
+                bytes += key.raw().len() + version.value.len();
+                Some(pair(key, version))
+            }
+            Err(e @ (MvccError::KeyIsLocked(_) | MvccError::RcCheckTs(_))) => {
+                let error = Some(Box::new(Error::from(e).split()?));
+                Some(KvPair { key: key.raw().clone(), error, ..KvPair::default() })
+            }
+            Err(e) => return Err(e.into()),
+        });
+    }
+    fill_cache(scheduler, ctx, cached, MissKind::PointRead);
+    Ok(pairs)
 }

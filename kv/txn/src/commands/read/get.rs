@@ -1,5 +1,6 @@
 //! The `KvGet` command.
 
+use futures::future::BoxFuture;
 use rutile_kv_raftstore::region_error::key_not_in_region;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{GetRequest, GetResponse};
@@ -9,25 +10,26 @@ use crate::error::Result;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::{PointGetter, VersionedValue};
-use crate::read::cached::CachedRead;
-use crate::read::replica::ReadScope;
+use crate::read::cached::{CachedRead, begin_cached_read, fill_cache};
+use crate::read::replica::{ReadScope, read_snapshot};
 use crate::scheduler::Scheduler;
+use crate::scheduler::locking::report_locks;
 
-impl Scheduler {
-    /// Reads one key at a timestamp. Unlike on TiKV, a read of the latest version does not pass a primary lock.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `KeyIsLocked` or `BelowSafePoint`, or on a region or storage error.
-    pub async fn get(&self, req: &GetRequest) -> Result<GetResponse> {
+/// Reads one key at a timestamp. Unlike on TiKV, a read of the latest version does not pass a primary lock.
+///
+/// # Errors
+///
+/// Fails with `KeyIsLocked` or `BelowSafePoint`, or on a region or storage error.
+pub fn get<'a>(scheduler: &'a Scheduler, req: &'a GetRequest) -> BoxFuture<'a, Result<GetResponse>> {
+    Box::pin(async move {
         let ctx = req.context.clone().unwrap_or_default();
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         let key = Key::from_raw(&req.key);
         if ctx.report_locks {
-            self.report_locks(&ctx, options.ts, std::slice::from_ref(&key)).await?;
+            report_locks(scheduler, &ctx, options.ts, std::slice::from_ref(&key)).await?;
         }
         let scope = || ReadScope::Keys(std::slice::from_ref(&key));
-        let mut cached = self.begin_cached_read(&ctx, &options, scope()).await?;
+        let mut cached = begin_cached_read(scheduler, &ctx, &options, scope()).await?;
         let cache_hit = cached.as_mut().and_then(|cached_entry| {
             cached_entry.try_read(key.encoded(), |cache, flow| {
                 let version = cache.get(key.encoded(), options.ts)?;
@@ -36,15 +38,15 @@ impl Scheduler {
             })
         });
         if let Some(version) = cache_hit {
-            self.check_safe_point(options.ts)?;
+            scheduler.timestamps().check_safe_point(options.ts)?;
             return Ok(response(version, req));
         }
         let loader = cached.as_ref().and_then(CachedRead::row_loader);
-        let snapshot = self.read_snapshot(&ctx, &options, scope()).await?;
+        let snapshot = read_snapshot(scheduler, &ctx, &options, scope()).await?;
         if !snapshot.contains(key.encoded()) {
             return Err(key_not_in_region(key.raw(), snapshot.region()).into());
         }
-        self.check_safe_point(options.ts)?;
+        scheduler.timestamps().check_safe_point(options.ts)?;
         let loaded = match cached.as_ref().zip(loader) {
             Some((cached, loader)) => {
                 cached.load(&loader, &snapshot, std::slice::from_ref(&key), options.ts)?.pop().flatten()
@@ -53,9 +55,9 @@ impl Scheduler {
         };
         let version = loaded.map_or_else(|| PointGetter::new(&snapshot, &options).get(&key), Ok)?;
         snapshot.count_read(1, size(&key, version.as_ref()));
-        self.fill_cache(&ctx, cached, MissKind::PointRead);
+        fill_cache(scheduler, &ctx, cached, MissKind::PointRead);
         Ok(response(version, req))
-    }
+    })
 }
 
 fn size(key: &Key, version: Option<&VersionedValue>) -> usize {

@@ -1,13 +1,13 @@
 //! Read-only RPCs. They take no latches and propose nothing.
 
-mod batch_get;
-mod export;
-mod get;
-mod mvcc_get_by_key;
+pub(super) mod batch_get;
+pub(super) mod export;
+pub(super) mod get;
+pub(super) mod mvcc_get_by_key;
 pub(super) mod row_lookup;
-mod sample_rows;
-mod scan;
-mod scan_lock;
+pub(super) mod sample_rows;
+pub(super) mod scan;
+pub(super) mod scan_lock;
 
 /// Scans of more pairs than this read the engine on a blocking thread.
 const INLINE_SCAN_LIMIT: u32 = 512;

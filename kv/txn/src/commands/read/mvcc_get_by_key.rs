@@ -1,5 +1,6 @@
 //! The `MvccGetByKey` command, which returns all records of one key for debugging.
 
+use futures::future::BoxFuture;
 use rutile_kv_raftstore::region_error::key_not_in_region;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{
@@ -11,16 +12,19 @@ use crate::mvcc::key::Key;
 use crate::mvcc::write::WriteType;
 use crate::scheduler::Scheduler;
 
-impl Scheduler {
-    /// Returns the lock, write records (newest first) and long values of a key.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a region or storage error.
-    pub async fn mvcc_get_by_key(&self, req: &MvccGetByKeyRequest) -> Result<MvccGetByKeyResponse> {
+/// Returns the lock, write records (newest first) and long values of a key.
+///
+/// # Errors
+///
+/// Fails on a region or storage error.
+pub fn mvcc_get_by_key<'a>(
+    scheduler: &'a Scheduler,
+    req: &'a MvccGetByKeyRequest,
+) -> BoxFuture<'a, Result<MvccGetByKeyResponse>> {
+    Box::pin(async move {
         let ctx = req.context.clone().unwrap_or_default();
         let key = Key::from_raw(&req.key);
-        let mut reader = self.unlatched_reader(&ctx).await?;
+        let mut reader = scheduler.unlatched_reader(&ctx).await?;
         if !reader.snapshot().contains(key.encoded()) {
             return Err(key_not_in_region(key.raw(), reader.snapshot().region()).into());
         }
@@ -49,5 +53,5 @@ impl Scheduler {
             record = reader.next_write(&key)?;
         }
         Ok(MvccGetByKeyResponse { info: Some(info), ..MvccGetByKeyResponse::default() })
-    }
+    })
 }

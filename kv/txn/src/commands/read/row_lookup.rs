@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rutile_proto::kvrpcpb::{Context, KvPair, RowLookup};
 use rutile_proto::{key, metapb};
 
+use super::batch_get::read_keys;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::scheduler::Scheduler;
@@ -24,59 +25,57 @@ struct RegionRows {
     positions: Vec<usize>,
 }
 
-impl Scheduler {
-    /// Returns the row of each entry, or an empty pair if it was not read. `ctx` is that of the entries' region.
-    pub(super) async fn rows_of_entries(
-        &self,
-        ctx: &Context,
-        options: &ReadOptions,
-        row_keys: RowKeyDecoder,
-        lookup: &RowLookup,
-        entries: &[KvPair],
-        mut bytes_left: usize,
-    ) -> Vec<KvPair> {
-        let mut rows = vec![KvPair::default(); entries.len()];
-        for RegionRows { region, keys, positions } in self.group_by_region(row_keys(lookup, entries)) {
-            let Some(ctx) = self.leader_context(ctx, &region) else { continue };
-            let Ok(pairs) = self.read_keys(&ctx, options, &keys, bytes_left).await else { continue };
-            for (position, pair) in positions.into_iter().zip(pairs) {
-                if let Some(row) = pair.filter(|pair| pair.error.is_none()) {
-                    bytes_left = bytes_left.saturating_sub(row.key.len() + row.value.len());
-                    rows[position] = KvPair { commit_ts: 0, ..row };
-                }
+/// Returns the row of each entry, or an empty pair if it was not read. `ctx` is that of the entries' region.
+pub(super) async fn rows_of_entries(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    options: &ReadOptions,
+    row_keys: RowKeyDecoder,
+    lookup: &RowLookup,
+    entries: &[KvPair],
+    mut bytes_left: usize,
+) -> Vec<KvPair> {
+    let mut rows = vec![KvPair::default(); entries.len()];
+    for RegionRows { region, keys, positions } in group_by_region(scheduler, row_keys(lookup, entries)) {
+        let Some(ctx) = leader_context(scheduler, ctx, &region) else { continue };
+        let Ok(pairs) = read_keys(scheduler, &ctx, options, &keys, bytes_left).await else { continue };
+        for (position, pair) in positions.into_iter().zip(pairs) {
+            if let Some(row) = pair.filter(|pair| pair.error.is_none()) {
+                bytes_left = bytes_left.saturating_sub(row.key.len() + row.value.len());
+                rows[position] = KvPair { commit_ts: 0, ..row };
             }
         }
-        rows
     }
+    rows
+}
 
-    /// Groups row keys by the local regions that contain them.
-    fn group_by_region(&self, row_keys: Vec<Key>) -> Vec<RegionRows> {
-        let mut groups = Vec::<RegionRows>::new();
-        for (position, row_key) in row_keys.into_iter().enumerate() {
-            let holds_key = |group: &&mut RegionRows| {
-                key::in_range(row_key.encoded(), &group.region.start_key, &group.region.end_key)
-            };
-            if let Some(group) = groups.iter_mut().rev().find(holds_key) {
-                group.keys.push(row_key);
-                group.positions.push(position);
-            } else if let Some(region) = self.raft().region_by_key(row_key.encoded()) {
-                groups.push(RegionRows { region, keys: vec![row_key], positions: vec![position] });
-            }
+/// Groups row keys by the local regions that contain them.
+fn group_by_region(scheduler: &Scheduler, row_keys: Vec<Key>) -> Vec<RegionRows> {
+    let mut groups = Vec::<RegionRows>::new();
+    for (position, row_key) in row_keys.into_iter().enumerate() {
+        let holds_key = |group: &&mut RegionRows| {
+            key::in_range(row_key.encoded(), &group.region.start_key, &group.region.end_key)
+        };
+        if let Some(group) = groups.iter_mut().rev().find(holds_key) {
+            group.keys.push(row_key);
+            group.positions.push(position);
+        } else if let Some(region) = scheduler.raft().region_by_key(row_key.encoded()) {
+            groups.push(RegionRows { region, keys: vec![row_key], positions: vec![position] });
         }
-        groups
     }
+    groups
+}
 
-    /// Returns `ctx` addressed to `region`, if this store can read that region at once.
-    fn leader_context(&self, ctx: &Context, region: &metapb::Region) -> Option<Context> {
-        if region.id == ctx.region_id {
-            return Some(ctx.clone());
-        }
-        let status =
-            self.raft().peer_status(region.id()).filter(|status| status.is_leader && status.has_lease)?;
-        let region_id = region.id;
-        let region_epoch = region.region_epoch;
-        // A read index covers only the entries' region.
-        let ctx = Context { replica_read: false, read_index: None, ..ctx.clone() };
-        Some(Context { region_id, region_epoch, peer: status.leader, term: 0, ..ctx })
+/// Returns `ctx` addressed to `region`, if this store can read that region at once.
+fn leader_context(scheduler: &Scheduler, ctx: &Context, region: &metapb::Region) -> Option<Context> {
+    if region.id == ctx.region_id {
+        return Some(ctx.clone());
     }
+    let status =
+        scheduler.raft().peer_status(region.id()).filter(|status| status.is_leader && status.has_lease)?;
+    let region_id = region.id;
+    let region_epoch = region.region_epoch;
+    // A read index covers only the entries' region.
+    let ctx = Context { replica_read: false, read_index: None, ..ctx.clone() };
+    Some(Context { region_id, region_epoch, peer: status.leader, term: 0, ..ctx })
 }

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_kv_raftstore::{FlowCounter, RegionSnapshot};
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Context, IsolationLevel, KvPair, ScanRequest, ScanResponse};
 
-use super::row_lookup::RowKeyDecoder;
+use super::row_lookup::{RowKeyDecoder, rows_of_entries};
 use super::{INLINE_SCAN_LIMIT, bytes_max};
 use crate::cache_fill::MissKind;
 use crate::error::{Error, Result};
@@ -17,9 +18,9 @@ use crate::mvcc::pair::{Arena, PairKey};
 use crate::mvcc::scanner::MvccScanner;
 use crate::mvcc::version_cache::{CacheMiss, CacheView};
 use crate::mvcc::{self, ReadOptions};
-use crate::read::cached::CachedRead;
+use crate::read::cached::{CachedRead, begin_cached_read, fill_cache};
 use crate::read::encoded_bound;
-use crate::read::replica::ReadScope;
+use crate::read::replica::{ReadScope, read_snapshot};
 use crate::scheduler::Scheduler;
 use crate::scheduler::blocking::run_for;
 
@@ -30,24 +31,28 @@ const INLINE_RANGES_MAX: usize = 256;
 /// After a miss, the cache is filled around one pair of this many.
 const PAIRS_PER_FILL: usize = 128;
 
-impl Scheduler {
-    /// Scans ranges at a timestamp. Fewer than `limit` pairs means that the region's part of the ranges is
-    /// exhausted, unless the response is marked `cut_short` by the byte limit.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
-    pub async fn scan(&self, req: &ScanRequest, row_keys: RowKeyDecoder) -> Result<ScanResponse> {
+/// Scans ranges at a timestamp. Fewer than `limit` pairs means that the region's part of the ranges is
+/// exhausted, unless the response is marked `cut_short` by the byte limit.
+///
+/// # Errors
+///
+/// Fails on a region or storage error, a rejected timestamp, or a blocking in-flight lock.
+pub fn scan<'a>(
+    scheduler: &'a Scheduler,
+    req: &'a ScanRequest,
+    row_keys: RowKeyDecoder,
+) -> BoxFuture<'a, Result<ScanResponse>> {
+    Box::pin(async move {
         let ctx = req.context.clone().unwrap_or_default();
         let mut options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         options.key_only = req.key_only;
         let (lowest, highest) = span(req)?;
         if req.changed_since > 0 {
-            return Box::pin(self.scan_changes(&ctx, options, req)).await;
+            return Box::pin(scan_changes(scheduler, &ctx, options, req)).await;
         }
         let mut scan = PageScan::new(req, options);
         let mut cached = if (1..=CACHED_SCAN_LIMIT).contains(&req.limit) {
-            self.begin_cached_read(&ctx, &scan.options, ReadScope::Range(lowest, highest)).await?
+            begin_cached_read(scheduler, &ctx, &scan.options, ReadScope::Range(lowest, highest)).await?
         } else {
             None
         };
@@ -56,82 +61,82 @@ impl Scheduler {
         }
         if req.limit == 0 || !scan.is_done() {
             let scope = ReadScope::Range(lowest, highest);
-            scan = Box::pin(self.scan_engine(&ctx, req, scope, scan, cached)).await?;
+            scan = Box::pin(scan_engine(scheduler, &ctx, req, scope, scan, cached)).await?;
         }
-        self.check_safe_point(scan.options.ts)?;
+        scheduler.timestamps().check_safe_point(scan.options.ts)?;
         let PageScan { pairs, bytes, limit, bytes_max, options, .. } = scan;
         let rows = match &req.row_lookup {
             Some(lookup) if !pairs.is_empty() => {
                 let bytes_left = bytes_max.saturating_sub(bytes);
-                Box::pin(self.rows_of_entries(&ctx, &options, row_keys, lookup, &pairs, bytes_left)).await
+                Box::pin(rows_of_entries(scheduler, &ctx, &options, row_keys, lookup, &pairs, bytes_left))
+                    .await
             }
             _ => Vec::new(),
         };
         let cut_short = pairs.len() < limit && bytes >= bytes_max;
         Ok(ScanResponse { pairs, rows, cut_short, ..ScanResponse::default() })
-    }
+    })
+}
 
-    /// Completes a page from the engine, after the cache could not serve its next range.
-    async fn scan_engine(
-        &self,
-        ctx: &Context,
-        req: &ScanRequest,
-        scope: ReadScope<'_>,
-        mut scan: PageScan,
-        mut cached: Option<CachedRead>,
-    ) -> Result<PageScan> {
-        let snapshot = self.read_snapshot(ctx, &scan.options, scope).await?;
-        self.check_safe_point(scan.options.ts)?;
-        let is_short = req.limit <= INLINE_SCAN_LIMIT;
-        if is_short && scan.ranges.len() <= INLINE_RANGES_MAX {
+/// Completes a page from the engine, after the cache could not serve its next range.
+async fn scan_engine(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    req: &ScanRequest,
+    scope: ReadScope<'_>,
+    mut scan: PageScan,
+    mut cached: Option<CachedRead>,
+) -> Result<PageScan> {
+    let snapshot = read_snapshot(scheduler, ctx, &scan.options, scope).await?;
+    scheduler.timestamps().check_safe_point(scan.options.ts)?;
+    let is_short = req.limit <= INLINE_SCAN_LIMIT;
+    if is_short && scan.ranges.len() <= INLINE_RANGES_MAX {
+        while !scan.is_done() {
+            scan.read_engine(&snapshot)?;
+            if let Some(cached) = &mut cached {
+                scan.read_cached(cached);
+            }
+        }
+    } else {
+        let work = move || {
             while !scan.is_done() {
                 scan.read_engine(&snapshot)?;
-                if let Some(cached) = &mut cached {
-                    scan.read_cached(cached);
-                }
             }
-        } else {
-            let work = move || {
-                while !scan.is_done() {
-                    scan.read_engine(&snapshot)?;
-                }
-                Ok::<_, Error>(scan)
-            };
-            scan = run_for(ctx, work).await??;
-        }
-        // Long scans of whole rows would crowd out the keys that are read often. Many short ranges are no long scan.
-        let started_ranges = 1 + req.more_ranges.len() - scan.ranges.len();
-        let complete_ranges = started_ranges.saturating_sub(usize::from(!scan.has_room()));
-        let has_short_ranges = scan.pairs.len() <= INLINE_SCAN_LIMIT as usize * complete_ranges;
-        let may_fill = is_short || has_short_ranges || req.key_only || req.row_lookup.is_some();
-        if let Some(mut cached) = cached.filter(|cached| may_fill && cached.has_missed()) {
-            for pair in scan.pairs.iter().step_by(PAIRS_PER_FILL).skip(1).filter(|pair| pair.error.is_none())
-            {
-                cached.fill_around(codec::encoded_bytes(&pair.key));
-            }
-            self.fill_cache(ctx, Some(cached), MissKind::Scan);
-        }
-        Ok(scan)
+            Ok::<_, Error>(scan)
+        };
+        scan = run_for(ctx, work).await??;
     }
+    // Long scans of whole rows would crowd out the keys that are read often. Many short ranges are no long scan.
+    let started_ranges = 1 + req.more_ranges.len() - scan.ranges.len();
+    let complete_ranges = started_ranges.saturating_sub(usize::from(!scan.has_room()));
+    let has_short_ranges = scan.pairs.len() <= INLINE_SCAN_LIMIT as usize * complete_ranges;
+    let may_fill = is_short || has_short_ranges || req.key_only || req.row_lookup.is_some();
+    if let Some(mut cached) = cached.filter(|cached| may_fill && cached.has_missed()) {
+        for pair in scan.pairs.iter().step_by(PAIRS_PER_FILL).skip(1).filter(|pair| pair.error.is_none()) {
+            cached.fill_around(codec::encoded_bytes(&pair.key));
+        }
+        fill_cache(scheduler, ctx, Some(cached), MissKind::Scan);
+    }
+    Ok(scan)
+}
 
-    /// Scans for the keys that changed after `req.changed_since`.
-    async fn scan_changes(
-        &self,
-        ctx: &Context,
-        options: ReadOptions,
-        req: &ScanRequest,
-    ) -> Result<ScanResponse> {
-        if req.reverse || !req.more_ranges.is_empty() {
-            return Err(Error::InvalidRequest("changed_since needs a forward scan of one range".to_owned()));
-        }
-        let start = &req.start_key;
-        let end = &req.end_key;
-        let snapshot = self.read_snapshot(ctx, &options, ReadScope::Range(start, end)).await?;
-        self.check_safe_point(options.ts)?;
-        let lower = encoded_bound(start);
-        let upper = encoded_bound(end);
-        changed_keys(snapshot, lower, upper, options, req).await
+/// Scans for the keys that changed after `req.changed_since`.
+async fn scan_changes(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    options: ReadOptions,
+    req: &ScanRequest,
+) -> Result<ScanResponse> {
+    if req.reverse || !req.more_ranges.is_empty() {
+        return Err(Error::InvalidRequest("changed_since needs a forward scan of one range".to_owned()));
     }
+    let start = &req.start_key;
+    let end = &req.end_key;
+    let snapshot = read_snapshot(scheduler, ctx, &options, ReadScope::Range(start, end)).await?;
+    scheduler.timestamps().check_safe_point(options.ts)?;
+    let lower = encoded_bound(start);
+    let upper = encoded_bound(end);
+    changed_keys(snapshot, lower, upper, options, req).await
 }
 
 /// Returns the lower and upper bounds of a request's ranges, in scan order.
