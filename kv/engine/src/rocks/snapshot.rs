@@ -281,18 +281,21 @@ impl EngineIterator {
 
     /// Returns whether the cursor is on a key.
     #[must_use]
+    #[inline]
     pub fn valid(&self) -> bool {
         self.pair.is_some()
     }
 
     /// Returns the current key, or an empty slice if the cursor is invalid.
     #[must_use]
+    #[inline]
     pub fn key(&self) -> &[u8] {
         self.pair.unwrap_or_default().0
     }
 
     /// Returns the current value, or an empty slice if the cursor is invalid.
     #[must_use]
+    #[inline]
     pub fn value(&self) -> &[u8] {
         self.pair.unwrap_or_default().1
     }

@@ -30,6 +30,7 @@ pub struct FlowCounter {
 
 impl FlowCounter {
     /// Counts one operation.
+    #[inline]
     pub fn add(&self, keys: u64, bytes: u64) {
         self.operations.fetch_add(1, Ordering::Relaxed);
         self.keys.fetch_add(keys, Ordering::Relaxed);
@@ -112,6 +113,7 @@ impl RegionSnapshot {
     }
 
     /// Counts data returned to a client.
+    #[inline]
     pub fn count_read(&self, keys: usize, bytes: usize) {
         if let Some(flow) = &self.flow {
             flow.add(keys as u64, bytes as u64);
@@ -120,12 +122,14 @@ impl RegionSnapshot {
 
     /// Returns the region metadata.
     #[must_use]
+    #[inline]
     pub fn region(&self) -> &Arc<metapb::Region> {
         &self.region
     }
 
     /// Returns the term in which the snapshot was taken.
     #[must_use]
+    #[inline]
     pub fn term(&self) -> u64 {
         self.term
     }
@@ -145,6 +149,7 @@ impl RegionSnapshot {
 
     /// Returns whether a key belongs to the region.
     #[must_use]
+    #[inline]
     pub fn contains(&self, pd_key: &[u8]) -> bool {
         key::in_range(pd_key, &self.region.start_key, &self.region.end_key)
     }
@@ -358,29 +363,34 @@ impl RegionIterator {
 
     /// Moves to the next key. The cursor must be valid.
     #[allow(clippy::should_implement_trait)]
+    #[inline]
     pub fn next(&mut self) -> Result<bool> {
         Ok(self.inner.next()? || self.next_part()?)
     }
 
     /// Moves to the previous key. The cursor must be valid.
+    #[inline]
     pub fn prev(&mut self) -> Result<bool> {
         Ok(self.inner.prev()? || self.previous_part()?)
     }
 
     /// Returns whether the cursor is on a key.
     #[must_use]
+    #[inline]
     pub fn valid(&self) -> bool {
         self.inner.valid()
     }
 
     /// Returns the encoded key, or an empty slice if the cursor is invalid.
     #[must_use]
+    #[inline]
     pub fn key(&self) -> &[u8] {
         self.inner.key().get(1..).unwrap_or_default()
     }
 
     /// Returns the value, or an empty slice if the cursor is invalid.
     #[must_use]
+    #[inline]
     pub fn value(&self) -> &[u8] {
         self.inner.value()
     }

@@ -35,12 +35,14 @@ impl Key {
 
     /// Returns the key in request form.
     #[must_use]
+    #[inline]
     pub fn raw(&self) -> &Bytes {
         &self.raw
     }
 
     /// Returns the key in PD form, as used in the `lock` column family.
     #[must_use]
+    #[inline]
     pub fn encoded(&self) -> &[u8] {
         &self.encoded
     }

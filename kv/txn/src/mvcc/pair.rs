@@ -18,6 +18,7 @@ pub enum PairKey<'a> {
 impl PairKey<'_> {
     /// Returns the length of the key in its current encoding.
     #[must_use]
+    #[inline]
     pub fn len(&self) -> usize {
         match self {
             PairKey::Encoded(key) | PairKey::Raw(key) => key.len(),
@@ -35,6 +36,7 @@ impl PairKey<'_> {
     /// # Errors
     ///
     /// Fails if an encoded key is malformed.
+    #[inline]
     pub fn raw_into(&self, out: &mut Vec<u8>) -> Result<()> {
         match *self {
             PairKey::Raw(key) => out.extend_from_slice(key),

@@ -525,6 +525,7 @@ impl MvccScanner {
         if self.reverse { self.committed_backward(encoded) } else { self.committed_forward(encoded) }
     }
 
+    #[inline]
     fn is_on_key(&self, encoded: &[u8]) -> bool {
         self.write.valid() && split_ts(self.write.key()).is_ok_and(|(k, _)| k == encoded)
     }
@@ -624,6 +625,7 @@ impl MvccScanner {
     }
 
     /// Moves the write cursor past all versions of `encoded`, in scan direction.
+    #[inline]
     fn skip_key(&mut self, encoded: &[u8]) -> Result<()> {
         if !self.write.valid() && self.reverse {
             // A seek within the key ran off the upper bound.

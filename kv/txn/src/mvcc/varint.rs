@@ -29,6 +29,7 @@ pub fn encode_compact_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 /// # Errors
 ///
 /// Fails with `UnexpectedEof` if the input is empty.
+#[inline]
 pub fn decode_u8(input: &mut &[u8]) -> Result<u8> {
     let (&first, rest) = input.split_first().ok_or(CodecError::UnexpectedEof)?;
     *input = rest;
@@ -40,6 +41,7 @@ pub fn decode_u8(input: &mut &[u8]) -> Result<u8> {
 /// # Errors
 ///
 /// Fails if the input is truncated or the value overflows a `u64`.
+#[inline]
 pub fn decode_var_u64(input: &mut &[u8]) -> Result<u64> {
     let mut v = 0u64;
     for shift in (0..70).step_by(7) {
@@ -60,6 +62,7 @@ pub fn decode_var_u64(input: &mut &[u8]) -> Result<u64> {
 /// # Errors
 ///
 /// Fails with `UnexpectedEof` if fewer than `len` bytes remain.
+#[inline]
 pub fn decode_slice<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8]> {
     if input.len() < len {
         return Err(CodecError::UnexpectedEof);

@@ -41,6 +41,7 @@ impl WriteType {
         }
     }
 
+    #[inline]
     fn from_byte(byte: u8) -> Option<Self> {
         match byte {
             b'P' => Some(WriteType::Put),
@@ -168,6 +169,7 @@ impl<'a> WriteRef<'a> {
     /// # Errors
     ///
     /// Fails if the record is truncated or has an unknown type.
+    #[inline]
     pub fn parse(mut input: &'a [u8]) -> Result<Self, CodecError> {
         let input = &mut input;
         let write_type = WriteType::from_byte(decode_u8(input)?).ok_or(CodecError::InvalidPadding)?;
