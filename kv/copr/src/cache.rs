@@ -2,8 +2,8 @@
 //!
 //! A long scan of the part of a table in one region caches its batches as blocks of arrays. A dirty-key
 //! tracker records later writes. A scan first takes its snapshot, then uses the blocks that are no newer than
-//! it, and rereads only the keys that changed since each block was built. The patched block replaces the old
-//! one.
+//! the snapshot, and rereads only the keys that changed since each block was built. The patched block
+//! replaces the old block.
 //!
 //! A batch is cached only if the scan saw no lock and no newer version in its range. Any later snapshot
 //! therefore sees the same rows except for the dirty keys, which include locked keys.

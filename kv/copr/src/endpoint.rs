@@ -27,11 +27,13 @@ use super::pool::{Pool, QueueFull};
 use super::range::Range;
 use super::source::ScanInput;
 
-/// Unfiltered pages of up to this many rows run on the calling thread, because waking a worker would cost more.
+/// Unfiltered pages of up to this many rows run on the calling thread, because waking a worker would cost
+/// more.
 const INLINE_ROWS_MAX: u64 = 64;
 /// Backoff suggested to callers when the store is busy.
 const BUSY_BACKOFF_MS: u64 = 20;
-/// Time limit for a page while the CPU is contended: of long work, and of a statement that may yet turn out to be long.
+/// Time limit for a page while the CPU is contended: of long work, and of a statement that may yet turn out
+/// to be long.
 const LONG_PAGE_TIME: Duration = Duration::from_millis(10);
 const SHORT_PAGE_TIME: Duration = Duration::from_millis(50);
 

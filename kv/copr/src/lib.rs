@@ -10,7 +10,8 @@
 //! - `row_keys`: decodes index entries for the scans and batch gets that follow them to their rows.
 //!
 //! Results are paged: a response that stops early reports the range it covers, and the caller continues after
-//! it. The caller merges the partial aggregates and top-N rows of pages just as it does those of regions.
+//! it. The caller merges the partial aggregates and top-N rows of pages just as it merges the results of
+//! regions.
 
 pub mod block;
 pub mod cache;

@@ -1,7 +1,7 @@
 //! The coprocessor thread pool, which prevents large scans from blocking the threads that serve point gets.
 //!
-//! Each job runs one time-limited page, so queued jobs run between the pages of a large scan. Long work has had its turn
-//! from the CPU scheduler before it is queued.
+//! Each job runs one time-limited page, so queued jobs run between the pages of a large scan. Long work has
+//! had its turn from the CPU scheduler before it is queued.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

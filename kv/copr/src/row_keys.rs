@@ -23,7 +23,8 @@ pub fn row_keys(lookup: &RowLookup, entries: &[KvPair]) -> Vec<Key> {
     keys
 }
 
-/// Returns the table prefix and the row handle of an index entry, or `None` if the pair is not an index entry.
+/// Returns the table prefix and the row handle of an index entry, or `None` if the pair is not an index
+/// entry.
 fn table_and_handle<'e>(lookup: &RowLookup, entry: &'e KvPair) -> Option<(&'e [u8], &'e [u8])> {
     let table = entry.key.get(..PREFIX_LEN - RECORD_PREFIX_SEP.len())?;
     if let (Some(handle), _) = split_value(&entry.value).ok()? {

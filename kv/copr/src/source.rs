@@ -38,7 +38,8 @@ const CACHE_AFTER_ROWS: u64 = 4096;
 const CACHE_AFTER_BYTES: u64 = 4 << 20;
 /// A request with more ranges than this is treated as a lookup rather than a scan.
 const SCANNED_RANGES_MAX: usize = 4;
-/// Number of keys that a page scans before it ends for the sake of other work, so that it is worth its request.
+/// Number of keys that a page scans before it ends for the sake of other work, so that it is worth its
+/// request.
 const CONTENDED_KEYS_MIN: u64 = 1024;
 
 /// Limits at which a page ends.

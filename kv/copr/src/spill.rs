@@ -85,7 +85,7 @@ impl SpillFiles {
         last.take_if(|segment| segment.len.load(Ordering::Relaxed) >= full || !self.has_space());
         if last.is_none() && self.has_space() {
             let disk = DiskSpace::of(&self.dir).ok()?;
-            // Leave a tenth of a small disk free, or the full spill capacity on a large one.
+            // Leave a tenth of a small disk free, or the full spill capacity on a large disk.
             if disk.available_bytes > full + self.bytes_max.min(disk.total_bytes / FREE_SPACE_DIVISOR) {
                 let file = TempFile::create_in(&self.dir).ok()?;
                 let bytes = Arc::clone(&self.bytes);

@@ -16,16 +16,16 @@ pub struct EngineConfig {
     pub write_buffer_total: ByteSize,
     /// Number of flush and compaction threads.
     pub background_jobs: u32,
-    /// Bytes per second that flushes and compactions write. By default the rate adapts to the backlog. `0B` is
-    /// unlimited.
+    /// Bytes per second that flushes and compactions write. By default the rate adapts to the backlog. `0B`
+    /// is unlimited.
     pub background_write_rate: Option<ByteSize>,
     /// Maximum number of open SST files. The process's limit on open files can lower it.
     pub open_files_max: u32,
     /// SST files are fully verified at startup if their total size is below this limit. Otherwise blocks are
     /// verified as they are read.
     pub verify_at_start_max: ByteSize,
-    /// Interval at which a running store verifies all its files, starting at most ten minutes after its start. `0s`
-    /// disables that.
+    /// Interval at which a running store verifies all its files, starting at most ten minutes after its
+    /// start. `0s` disables that.
     pub verify_interval: ReadableDuration,
     /// Bytes per second at which the files are verified in the background. `0B` is unlimited.
     pub verify_rate: ByteSize,

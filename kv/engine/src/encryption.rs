@@ -1,9 +1,9 @@
 //! Encryption of RocksDB's files, through the environment in `encrypted_env.cc`.
 //!
-//! A file starts with a prefix: a magic string, the id of the directory's key, and three copies of the salt from which
-//! the file's key is derived. The rest is AES-256-CTR, at the offsets of the whole file. Links and renames therefore need
-//! no registry. Reading uses only the majority of the salts, so a flipped bit in the prefix loses nothing, and RocksDB's
-//! checksums find all other damage.
+//! A file starts with a prefix: a magic string, the id of the directory's key, and three copies of the salt
+//! from which the file's key is derived. The rest is AES-256-CTR, at the offsets of the whole file. Links and
+//! renames therefore need no registry. Reading uses only the majority of the salts, so a flipped bit in the
+//! prefix loses nothing, and RocksDB's checksums find all other damage.
 #![allow(unsafe_code)]
 
 use std::ffi::c_void;
@@ -106,8 +106,8 @@ pub(super) fn append_to_file(
     file.sync_all()
 }
 
-/// Makes RocksDB encrypt with `key`, if there is one. It then writes no `LOG`, which bypasses the environment and shows
-/// keys.
+/// Makes RocksDB encrypt with `key`, if there is one. It then writes no `LOG`, which bypasses the environment
+/// and shows keys.
 pub(super) fn configure(options: &mut Options, key: Option<&DataKey>) {
     let Some(key) = key else { return };
     let callbacks = Callbacks {

@@ -51,7 +51,8 @@ pub enum Error {
 /// The description of lost keys that belong to the catalog.
 pub(super) const CATALOG_KEYS: &str = "part of the catalog";
 
-/// Returns what to do about lost keys. A node cannot start without the catalog, so `rutile doctor` cannot help then.
+/// Returns what to do about lost keys. A node cannot start without the catalog, so `rutile doctor` cannot
+/// help then.
 fn advice_on_loss(what: &str) -> &'static str {
     match what {
         CATALOG_KEYS => "unless another node has an intact replica, restore a backup into an empty directory",
@@ -79,8 +80,8 @@ impl Error {
         }
     }
 
-    /// Classifies an error message of RocksDB. An SST file that is missing or unreadable is corrupt, whereas a lack of
-    /// space or of file descriptors never is.
+    /// Classifies an error message of RocksDB. An SST file that is missing or unreadable is corrupt, whereas
+    /// a lack of space or of file descriptors never is.
     pub(super) fn from_rocks_text(text: String) -> Self {
         let is_unreadable = text.contains("No such file") || text.contains("Input/output error");
         if text.starts_with("Corruption") || (is_unreadable && !sst_numbers(&text).is_empty()) {

@@ -1,14 +1,15 @@
-//! Behavior that the store has only in its unit tests and simulations: small limits, expensive assertions and the
-//! simulator's hooks.
+//! Behavior that the store has only in its unit tests and simulations: small limits, expensive assertions and
+//! the simulator's hooks.
 //!
-//! `cfg(test)` holds only for the crate under test, but the tests of a crate need this behavior in the layers below
-//! too. The test build (`scripts/test.sh`) therefore decides at run time. Its server executable and its integration
-//! tests behave like a release. In all other builds, the condition is a constant.
+//! `cfg(test)` holds only for the crate under test, but the tests of a crate need this behavior in the layers
+//! below too. The test build (`scripts/test.sh`) therefore decides at run time. Its server executable and its
+//! integration tests behave like a release. In all other builds, the condition is a constant.
 //!
 //! # Assertions
 //!
-//! An invariant that no request can break is checked with `assert!`, also in release builds. If a malformed request
-//! could break the invariant, or the check is expensive, it is checked with [`test_assert!`](crate::test_assert).
+//! An invariant that no request can break is checked with `assert!`, also in release builds. If a malformed
+//! request could break the invariant, or the check is expensive, it is checked with
+//! [`test_assert!`](crate::test_assert).
 
 use std::sync::LazyLock;
 

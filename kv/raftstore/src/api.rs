@@ -62,8 +62,8 @@ pub enum Modify {
 pub struct WriteData {
     /// Applied in order; a later change to the same key wins.
     pub modifies: Vec<Modify>,
-    /// The fullest level of its region at which the write is accepted. Only writes that free space or finish an existing
-    /// transaction should use the reserve.
+    /// The fullest level of its region at which the write is accepted. Only writes that free space or finish
+    /// an existing transaction should use the reserve.
     pub disk_level_max: DiskLevel,
 }
 
@@ -113,8 +113,8 @@ pub enum RegionEvent {
         /// The leader's term, if this store leads the region that was split.
         term: Option<u64>,
     },
-    /// The leader took over keys whose previous leader left a [`Handover`], after a leader transfer or a merge.
-    /// Delivered before it serves any request for those keys.
+    /// The leader took over keys whose previous leader left a [`Handover`], after a leader transfer or a
+    /// merge. Delivered before it serves any request for those keys.
     Inherited {
         /// The current region metadata.
         region: Arc<metapb::Region>,
@@ -150,8 +150,8 @@ pub trait RegionObserver: Send + Sync {
     /// Called for every event, in order for each region.
     fn on_region_event(&self, event: &RegionEvent);
 
-    /// Freezes the state that the next leader of the region's keys should inherit. Only the first observer that
-    /// returns a future is used.
+    /// Freezes the state that the next leader of the region's keys should inherit. Only the first observer
+    /// that returns a future is used.
     fn prepare_handover(
         &self,
         _region: &kvrpcpb::Context,
@@ -173,8 +173,8 @@ pub struct TrackedLock {
 pub trait LockObserver: Send + Sync {
     /// Extracts the timestamps to track from a stored lock, or `None` if the lock is irrelevant.
     fn tracked_ts(&self, lock: &[u8]) -> Option<TrackedLock>;
-    /// Reports locks that were written (with their tracked timestamps) or removed, in order. Keys are encoded.
-    /// They are the effect of the log up to `applied_index`.
+    /// Reports locks that were written (with their tracked timestamps) or removed, in order. Keys are
+    /// encoded. They are the effect of the log up to `applied_index`.
     fn on_changes(&self, applied_index: u64, changes: &mut Vec<(Box<[u8]>, Option<TrackedLock>)>);
     /// Reports that changes were missed.
     fn on_changes_missed(&self);
@@ -202,7 +202,8 @@ pub struct PeerStatus {
     pub is_leader: bool,
     /// The leader, if known.
     pub leader: Option<metapb::Peer>,
-    /// Whether the leader lease is valid, and all entries are applied that an earlier leader or a follower may have served.
+    /// Whether the leader lease is valid, and all entries are applied that an earlier leader or a follower
+    /// may have served.
     pub has_lease: bool,
     /// All entries up to this index are visible.
     pub applied_index: u64,
@@ -241,11 +242,11 @@ pub trait RaftKv: Send + Sync + 'static {
     /// outcome is undetermined.
     async fn write(&self, ctx: &kvrpcpb::Context, data: WriteData) -> RegionResult<()>;
 
-    /// Queues a write behind all earlier ones, and invokes a callback, which must be fast, with its result. The
-    /// callback receives `server_is_busy` if the proposal queue is full.
+    /// Queues a write behind all earlier writes, and invokes a callback, which must be fast, with its result.
+    /// The callback receives `server_is_busy` if the proposal queue is full.
     ///
-    /// The write takes effect only if its `predecessors` do. They must have been queued earlier, for the same region,
-    /// term and epoch. If one is refused, so is this write, and otherwise it commits only if they do.
+    /// The write takes effect only if its `predecessors` do. They must have been queued earlier, for the same
+    /// region, term and epoch. If one is refused, so is this write, and otherwise it commits only if they do.
     fn write_after(
         &self,
         ctx: &kvrpcpb::Context,
@@ -269,7 +270,8 @@ pub trait RaftKv: Send + Sync + 'static {
         self.stalled_for() >= STALL
     }
 
-    /// Returns whether the store is stalled, or was so recently that transactions may not have renewed their locks yet.
+    /// Returns whether the store is stalled, or was so recently that transactions may not have renewed their
+    /// locks yet.
     fn has_stalled_lately(&self) -> bool {
         false
     }
@@ -290,19 +292,19 @@ pub trait RaftKv: Send + Sync + 'static {
     /// Returns the region error of the first check that fails.
     fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<metapb::Region>, u64)>;
 
-    /// Returns the current status of a local peer without contacting or waking it. A fenced peer has none, and neither
-    /// has a leader that has given up a write with an unknown outcome.
+    /// Returns the current status of a local peer without contacting or waking it. A fenced peer has none,
+    /// and neither has a leader that has given up a write with an unknown outcome.
     fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus>;
 
-    /// Returns a number that changes at a restart, and after any local peer appears, disappears, or changes its term,
-    /// leader or region. It does so before the peer votes or serves in its new state. It also changes before a proposer
-    /// learns that the outcome of its write is unknown.
+    /// Returns a number that changes at a restart, and after any local peer appears, disappears, or changes
+    /// its term, leader or region. It does so before the peer votes or serves in its new state. It also
+    /// changes before a proposer learns that the outcome of its write is unknown.
     fn peers_version(&self) -> u64 {
         0
     }
 
-    /// Adds a region to `applied` once, when it next applies entries and before their proposers are notified. Returns
-    /// whether its applied index is still `applied_index`.
+    /// Adds a region to `applied` once, when it next applies entries and before their proposers are notified.
+    /// Returns whether its applied index is still `applied_index`.
     fn watch_applied(
         &self,
         _region_id: RegionId,
@@ -319,8 +321,9 @@ pub trait RaftKv: Send + Sync + 'static {
     /// Returns `region_not_found` if the peer does not exist or is destroyed while waiting.
     async fn await_applied(&self, region_id: RegionId, index: u64) -> RegionResult<()>;
 
-    /// Like [`RaftKv::await_applied`], for an entry of `term` that the leader of that term has committed. A follower that
-    /// has the entry applies it without waiting for its leader's next message. A false report would corrupt the replica.
+    /// Like [`RaftKv::await_applied`], for an entry of `term` that the leader of that term has committed. A
+    /// follower that has the entry applies it without waiting for its leader's next message. A false report
+    /// would corrupt the replica.
     ///
     /// # Errors
     ///
@@ -344,8 +347,9 @@ pub trait RaftKv: Send + Sync + 'static {
     /// Returns false if the region does not exist.
     fn set_record_observer(&self, region_id: RegionId, observer: Arc<dyn RecordObserver>) -> bool;
 
-    /// Checks whether a read may be served from the observer's cache: the lease must be valid or the request's read
-    /// index applied, and the observer must be the registered one. If so, returns the region's read counter.
+    /// Checks whether a read may be served from the observer's cache: the lease must be valid or the
+    /// request's read index applied, and the observer must be the registered one. If so, returns the region's
+    /// read counter.
     fn check_cached_read(
         &self,
         ctx: &kvrpcpb::Context,

@@ -46,7 +46,7 @@ pub enum RaftCommand<'a> {
     Split { version: u64, split: SplitCommand },
     /// The region is about to be merged into another.
     PrepareMerge { version: u64, prepare: PrepareMergeCommand },
-    /// Another region is merged into this one.
+    /// Another region is merged into this region.
     CommitMerge { version: u64, commit: CommitMergeCommand },
     /// The merge is aborted.
     RollbackMerge { version: u64 },
@@ -129,8 +129,8 @@ pub struct CommitMergeCommand {
     pub(crate) min_index: u64,
 }
 
-/// The state of a region's last sweep for garbage. Every replica stores it, so that a new or restarted leader continues.
-/// It only schedules work: what a sweep removes depends on the safe point alone.
+/// The state of a region's last sweep for garbage. Every replica stores it, so that a new or restarted leader
+/// continues. It only schedules work: what a sweep removes depends on the safe point alone.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct GcProgress {
     /// The safe point of the sweep.
@@ -148,7 +148,8 @@ pub struct GcProgress {
     /// Timestamp of the newest of those records above the safe point, or zero.
     #[prost(uint64, tag = "5")]
     pub newest_ts: u64,
-    /// Approximate number of write records that were added since the sweep began. Each replica counts them itself.
+    /// Approximate number of write records that were added since the sweep began. Each replica counts them
+    /// itself.
     #[prost(uint64, tag = "6")]
     pub written: u64,
     /// Whether the sweep leaves the garbage that compaction can drop.

@@ -25,7 +25,8 @@ pub struct RaftConfig {
     pub entry_size_max: ByteSize,
     /// Maximum number of proposals queued for one store thread.
     pub proposals_max: usize,
-    /// Size above which a region is split. That can happen from halfway between `region_split_size` and this size.
+    /// Size above which a region is split. That can happen from halfway between `region_split_size` and this
+    /// size.
     pub region_size_max: ByteSize,
     /// Target size of the regions that a split produces.
     pub region_split_size: ByteSize,
@@ -37,9 +38,9 @@ pub struct RaftConfig {
     pub log_gc_keep: u64,
     /// Maximum number of entries that a region retains for a lagging replica. Unlimited by default.
     pub log_gc_lag_max: Option<u64>,
-    /// Size up to which the Raft log grows while lagging replicas need its entries. Defaults to a tenth of the disk, at most
-    /// 16 GiB. It is lowered to a quarter of the space that is left for data. The log can always reach
-    /// `raft-log.purge-threshold`.
+    /// Size up to which the Raft log grows while lagging replicas need its entries. Defaults to a tenth of
+    /// the disk, at most 16 GiB. It is lowered to a quarter of the space that is left for data. The log can
+    /// always reach `raft-log.purge-threshold`.
     pub log_size_max: Option<ByteSize>,
     /// Bytes per second at which a store sends snapshots, and at which it receives them. `0B` is unlimited.
     pub snapshot_rate: ByteSize,
@@ -51,18 +52,18 @@ pub struct RaftConfig {
     pub store_heartbeat_interval: ReadableDuration,
     /// Interval between heartbeats of an unchanged region.
     pub region_heartbeat_interval: ReadableDuration,
-    /// Free disk space below which writes are rejected, and followers stop replicating. Defaults to a twentieth of the
-    /// space that the store can use when it starts, between 128 MiB and 4 GiB.
+    /// Free disk space below which writes are rejected, and followers stop replicating. Defaults to a
+    /// twentieth of the space that the store can use when it starts, between 128 MiB and 4 GiB.
     pub disk_reserve: Option<ByteSize>,
-    /// Space that the store may use including its reserve, if it shares its disk. Compactions and snapshots can exceed
-    /// it temporarily.
+    /// Space that the store may use including its reserve, if it shares its disk. Compactions and snapshots
+    /// can exceed it temporarily.
     pub disk_capacity: Option<ByteSize>,
     /// Whether to split a new cluster at the boundaries of the `DEFAULT` keyspace.
     pub split_at_bootstrap: bool,
 }
 
-/// Returns the default numbers of store threads and of apply threads. A small machine gains more from large batches
-/// than from a second thread.
+/// Returns the default numbers of store threads and of apply threads. A small machine gains more from large
+/// batches than from a second thread.
 fn raft_threads(cores: usize) -> (usize, usize) {
     if cores <= 4 { (1, 1) } else { ((cores / 8).clamp(2, 8), (cores / 4).clamp(2, 16)) }
 }
@@ -100,8 +101,8 @@ impl Default for RaftConfig {
 }
 
 impl RaftConfig {
-    /// Returns the reserve of a store whose files and free space add up to `space_bytes`. Other programs' files do not
-    /// count, so that a store on a large but well-filled disk still accepts writes.
+    /// Returns the reserve of a store whose files and free space add up to `space_bytes`. Other programs'
+    /// files do not count, so that a store on a large but well-filled disk still accepts writes.
     pub(crate) fn reserve_bytes(&self, space_bytes: u64) -> u64 {
         // The upper limit holds the largest compaction several times.
         self.disk_reserve.map_or((space_bytes / 20).clamp(128 << 20, 4 << 30), ByteSize::bytes)

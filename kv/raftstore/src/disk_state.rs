@@ -9,15 +9,18 @@
 //! | `VeryLow` | A quarter of it | Commits, rollbacks, locks, garbage collection and small essential writes |
 //! | `Exhausted` | Less | None |
 //!
-//! The *region's level* is that of the majority of its voters that has the most space. A write above it fails. A write that
-//! only the leader's own disk cannot take makes the leader hand over, and the client repeats it at the next one.
+//! The *region's level* is the best level that a majority of its voters reach. For example, voters at
+//! `Normal`, `Low` and `Exhausted` give `Low`. A write that the region's level does not allow fails. A write
+//! that only the leader's own disk cannot take makes the leader hand over, and the client repeats the write
+//! at the next leader.
 //!
-//! Followers report their level in responses, and learn the region's from appends. A follower that is fuller than
-//! its region accepts only a trickle of entries. Below the reserve it accepts only snapshots that shrink its
-//! replica, and when exhausted no entry with data. Reads and range destruction are always allowed.
+//! Followers report their level in responses, and learn the region's from appends. A follower that is fuller
+//! than its region accepts only a trickle of entries. Below the reserve it accepts only snapshots that shrink
+//! its replica, and when exhausted no entry with data. Reads and range destruction are always allowed.
 //!
-//! Invariant: a level only decides whether a proposal is refused before Raft, an append is dropped as if it were lost, or a
-//! leader transfer is requested. An outdated one is therefore safe, and every store protects its own last quarter.
+//! Invariant: a level only decides whether a proposal is refused before Raft, an append is dropped as if it
+//! were lost, or a leader transfer is requested. An outdated one is therefore safe, and every store protects
+//! its own last quarter.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -37,10 +40,11 @@ const SLOW_SYNC: Duration = Duration::from_millis(100);
 const SLOW_AFTER: Duration = Duration::from_secs(5);
 /// Time for which syncs must be fast or absent before that is taken back.
 const RECOVERED_AFTER: Duration = Duration::from_secs(30);
-/// Time after which the level that another store has reported is forgotten, because that store may have been removed.
+/// Time after which the level that another store has reported is forgotten, because that store may have been
+/// removed.
 const PEER_LEVEL_TTL: Duration = Duration::from_secs(600);
 
-/// The share of its reserve that a disk has used. The numbers are those in Raft messages.
+/// The share of its reserve that a disk has used. Raft messages carry these numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskLevel {
     /// The reserve is free.
@@ -132,7 +136,8 @@ impl DiskState {
         self.level() <= if allowed_on_disk_full { DiskLevel::VeryLow } else { DiskLevel::Normal }
     }
 
-    /// Returns the free space that a disk has at least at a level. No write may use the last quarter of the reserve.
+    /// Returns the free space that a disk has at least at a level. No write may use the last quarter of the
+    /// reserve.
     fn floor_bytes(&self, level: DiskLevel) -> u64 {
         match level {
             DiskLevel::Normal => self.reserve,
@@ -172,7 +177,8 @@ impl DiskState {
         peers.iter().find(|peer| peer.store_id == store_id).map_or(DiskLevel::Normal, |peer| peer.level)
     }
 
-    /// Returns the level of a region that is led by this store, whose ID is `own_id`, and a store at that level.
+    /// Returns the level of a region that is led by this store, whose ID is `own_id`, and a store at that
+    /// level.
     pub(crate) fn region_level(
         &self,
         own_id: StoreId,
@@ -210,8 +216,8 @@ impl DiskState {
         std::mem::take(&mut *self.handover_requests.lock())
     }
 
-    /// Returns whether replication may write more data without the disk getting fuller than `level_max`, and counts it. A
-    /// peer that catches up could otherwise use up the reserve between two refreshes.
+    /// Returns whether replication may write more data without the disk getting fuller than `level_max`, and
+    /// counts it. A peer that catches up could otherwise use up the reserve between two refreshes.
     pub(crate) fn admit(&self, level_max: DiskLevel, bytes: usize) -> bool {
         let room = self.available.load(Ordering::Relaxed).saturating_sub(self.floor_bytes(level_max));
         self.level() <= level_max && self.admitted.fetch_add(bytes as u64, Ordering::Relaxed) <= room

@@ -1,6 +1,7 @@
 //! Keys of the store-local records in the `raft` column family.
 //!
-//! Layout: `0x01` | region ID (8 bytes, big-endian) | kind (1 byte) | suffix of that kind, so all records of a region are adjacent.
+//! Layout: `0x01` | region ID (8 bytes, big-endian) | kind (1 byte) | suffix of that kind, so all records of
+//! a region are adjacent.
 
 use rutile_proto::ids::{RegionId, Timestamp};
 
@@ -20,9 +21,10 @@ pub const REGIONS_MAX: &[u8] = &[LOCAL_PREFIX + 1];
 pub const STORE_IDENT: &[u8] = &[LOCAL_PREFIX - 1, 0x01];
 /// Key of the ID of the cluster's first region, on the store that created it. The engine uses the next key.
 pub(crate) const FIRST_REGION: &[u8] = &[LOCAL_PREFIX - 1, 0x02];
-/// Key of the cluster's IDs on a recovered store: the former ones and then the current one, each big-endian.
+/// Key of the cluster's IDs on a recovered store: the former IDs and then the current ID, each big-endian.
 pub const CLUSTER_IDS: &[u8] = &[LOCAL_PREFIX - 1, 0x10];
-/// Prefix of the records of [destroyed ranges](super::storage::destroyed_ranges). Release 0.5 never reads them.
+/// Prefix of the records of [destroyed ranges](super::storage::destroyed_ranges). Release 0.5 never reads
+/// them.
 const DESTROYED_RANGE: &[u8] = &[LOCAL_PREFIX - 1, 0x11];
 
 fn local_key(region_id: RegionId, kind: u8) -> [u8; 10] {
@@ -52,13 +54,14 @@ pub(crate) fn snapshot_epoch(region_id: RegionId) -> [u8; 10] {
     local_key(region_id, SNAPSHOT_EPOCH)
 }
 
-/// Returns the key of the `RegionEpoch` at the start of the [span](super::storage::epoch_history) that has ended at this
-/// version and `conf_ver`. A region's keys are in the order of these epochs.
+/// Returns the key of the `RegionEpoch` at the start of the [span](super::storage::epoch_history) that has
+/// ended at this version and `conf_ver`. A region's keys are in the order of these epochs.
 pub(crate) fn ended_span(region_id: RegionId, version: u64, conf_ver: u64) -> Vec<u8> {
     [&local_key(region_id, ENDED_SPAN)[..], &version.to_be_bytes(), &conf_ver.to_be_bytes()].concat()
 }
 
-/// Returns the key under which the end of a destroyed range is stored. The keys are in the order of `destroyed_at`.
+/// Returns the key under which the end of a destroyed range is stored. The keys are in the order of
+/// `destroyed_at`.
 pub(crate) fn destroyed_range(destroyed_at: Timestamp, start: &[u8]) -> Vec<u8> {
     [DESTROYED_RANGE, &destroyed_at.0.to_be_bytes(), start].concat()
 }

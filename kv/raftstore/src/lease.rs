@@ -1,13 +1,13 @@
-//! Leader leases, which rest on the support of other stores. Counterpart of CockroachDB's store liveness and leader
-//! leases. The proof is in `docs/architecture/raft.md`.
+//! Leader leases, which rest on the support of other stores. Counterpart of CockroachDB's store liveness and
+//! leader leases. The proof is in `docs/architecture/raft.md`.
 //!
 //! | Level | The follower's side | The leader's side |
 //! |---|---|---|
 //! | Store | [`Support`]: is renewed on request until it is withdrawn, and is named by an epoch | The time at which the support of each store and epoch expires |
 //! | Region | [`Pledge`]: not to vote until that support is withdrawn and has expired | [`LeaderLease`]: the epoch under which each voter has pledged |
 //!
-//! A leader holds its lease while a quorum has pledged under support that has not expired. Renewals are per pair of
-//! stores, so a region needs no messages to keep its lease.
+//! A leader holds its lease while a quorum has pledged under support that has not expired. Renewals are per
+//! pair of stores, so a region needs no messages to keep its lease.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,8 @@ use rutile_proto::raft_serverpb::{LeaseRenewal, RaftMessage};
 use super::clock::MonotonicClock;
 use crate::config::RaftConfig;
 
-/// Maximum duration of a renewal. A store forgets its support when it restarts, and then assumes this one.
+/// Maximum duration of a renewal. A store forgets its support when it restarts, and then assumes that it has
+/// promised this duration.
 pub(crate) const LEASE_MAX: Duration = Duration::from_millis(400);
 /// The bit of [`Support::state`] that marks it as withdrawn.
 const WITHDRAWN: u64 = 1 << 63;
@@ -34,7 +35,8 @@ pub(crate) fn lease_duration(config: &RaftConfig) -> Duration {
     (config.tick.0 * (config.election_ticks as u32 - 2) / 2).min(LEASE_MAX)
 }
 
-/// Returns the value of `RaftMessage::checksum`. A corrupt time in a response could make a lease last forever.
+/// Returns the value of `RaftMessage::checksum`. A corrupt time in a response could make a lease last
+/// forever.
 fn checksum(renewal: &LeaseRenewal) -> u32 {
     crc32fast::hash(&renewal.encode_to_vec())
 }
@@ -43,7 +45,8 @@ fn checksum(renewal: &LeaseRenewal) -> u32 {
 struct Support {
     /// Never 0, and never reused.
     epoch: u64,
-    /// The number of renewals, and [`WITHDRAWN`]. One word holds both, so that no renewal follows the withdrawal.
+    /// The number of renewals, and [`WITHDRAWN`]. One word holds both, so that no renewal follows the
+    /// withdrawal.
     state: AtomicU64,
 }
 
@@ -59,7 +62,8 @@ impl Support {
     }
 }
 
-/// A follower's promise to the leader of a term, that it neither votes nor campaigns in a later one.
+/// A follower's promise to the leader of a term, that the follower neither votes nor campaigns in a later
+/// term.
 #[derive(Clone)]
 pub(crate) struct Pledge {
     pub(crate) term: u64,
@@ -81,12 +85,13 @@ impl Pledge {
         self.term == term && !self.support.is_withdrawn()
     }
 
-    /// Withdraws the support, for all regions. The store supports the other one again under a new epoch.
+    /// Withdraws the support, for all regions. This store supports the other store again under a new epoch.
     pub(crate) fn withdraw(&self) {
         self.support.state.fetch_or(WITHDRAWN, Ordering::SeqCst);
     }
 
-    /// Counts a tick. Returns the number of ticks since the last renewal, and at most that since the pledge was made.
+    /// Counts a tick. Returns the number of ticks since the last renewal, and at most that since the pledge
+    /// was made.
     pub(crate) fn tick(&mut self) -> usize {
         let renewals = Some(self.support.state.load(Ordering::SeqCst) & !WITHDRAWN);
         if self.renewals != renewals {
@@ -109,7 +114,8 @@ struct Given {
 /// The support that this store receives.
 #[derive(Default)]
 struct Received {
-    /// By store and epoch. Voters that have not pledged share the entry without an epoch, which is never renewed.
+    /// By store and epoch. Voters that have not pledged share the entry without an epoch, which is never
+    /// renewed.
     expiries: BTreeMap<(StoreId, Option<u64>), Expiry>,
     /// The time of the last requests.
     requested_at: Duration,
@@ -128,7 +134,8 @@ impl Received {
 /// The support between this store and the others.
 pub(crate) struct StoreLeases {
     store_id: StoreId,
-    /// Tells the responses to this process from those to an earlier one, whose clock was another.
+    /// Distinguishes the responses to this process from responses to an earlier process, which had a
+    /// different clock.
     process_id: u64,
     duration: Duration,
     clock: MonotonicClock,
@@ -137,7 +144,8 @@ pub(crate) struct StoreLeases {
 }
 
 impl StoreLeases {
-    /// Creates the state of a process. `seed` must be random, so that no epoch of an earlier process is used again.
+    /// Creates the state of a process. `seed` must be random, so that no epoch of an earlier process is used
+    /// again.
     pub(crate) fn new(store_id: StoreId, duration: Duration, clock: MonotonicClock, seed: u64) -> Self {
         let given = Mutex::new(Given { by_store: BTreeMap::new(), last_epoch: seed / 2 });
         Self { store_id, process_id: seed, duration, clock, given, received: Mutex::default() }
@@ -168,7 +176,8 @@ impl StoreLeases {
         self.duration / 2
     }
 
-    /// Returns the time at which the store must sync a write to keep its leases, or `None` if they need no support.
+    /// Returns the time at which the store must sync a write to keep its leases, or `None` if they need no
+    /// support.
     pub(crate) fn sync_due_at(&self) -> Option<Duration> {
         let received = self.received.lock();
         (!received.needed_stores().is_empty()).then(|| received.requested_at + self.renewal_interval())
@@ -190,7 +199,8 @@ impl StoreLeases {
         let mut requests = Vec::with_capacity(stores.len());
         for store_id in stores {
             received.requested_at = now;
-            // If only the responses are lost, further renewals would give no lease, but would delay elections.
+            // If only the responses are lost, further renewals would give no lease, but would delay
+            // elections.
             let is_answering =
                 now < *received.unanswered_since.entry(store_id).or_insert(now) + self.duration;
             let request = LeaseRenewal {
@@ -293,7 +303,7 @@ impl LeaderLease {
         *self.0.write() = LeaseState::default();
     }
 
-    /// Adopts the voters of `region`. Those that remain keep their pledges.
+    /// Adopts the voters of `region`. The voters that remain keep their pledges.
     pub(crate) fn set_voters(&self, leases: &StoreLeases, region: &metapb::Region) {
         let mut state = self.0.write();
         let previous = std::mem::take(&mut state.voters);

@@ -103,7 +103,7 @@ pub enum StoreMsg {
         changes: Vec<(ConfChangeType, metapb::Peer)>,
         callback: AdminCallback,
     },
-    /// Remove a voter, provided that the remaining ones still form a quorum.
+    /// Remove a voter, provided that the remaining voters still form a quorum.
     RemoveVoter {
         region_id: RegionId,
         epoch: Option<metapb::RegionEpoch>,
@@ -282,7 +282,7 @@ pub(crate) struct ClearTask {
     pub(crate) keep_data: bool,
     /// The region metadata at the epoch in which the peer was no longer a member.
     pub(crate) tombstone: metapb::Region,
-    /// The region that this one was merged into.
+    /// The region that this region was merged into.
     pub(crate) target: Option<metapb::Region>,
     /// The peer's previous region metadata; filled in by the apply thread.
     pub(crate) old_region: Option<metapb::Region>,

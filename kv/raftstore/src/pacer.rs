@@ -1,5 +1,5 @@
-//! Rate limiting for background work, with the generic cell rate algorithm: work moves a deadline into the future, and
-//! more is due once the clock is close to it. Idle time earns no credit.
+//! Rate limiting for background work, with the generic cell rate algorithm: work moves a deadline into the
+//! future, and more is due once the clock is close to it. Idle time earns no credit.
 
 use std::time::Duration;
 

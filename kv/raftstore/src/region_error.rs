@@ -112,7 +112,8 @@ pub fn disk_full(store_id: StoreId) -> Error {
     }
 }
 
-/// The leader's disk is too full for the write, but a majority has space. Clients retry as during any leader transfer.
+/// The leader's disk is too full for the write, but a majority has space. Clients retry as during any leader
+/// transfer.
 pub fn leader_disk_full(region_id: RegionId, store_id: StoreId) -> Error {
     Error {
         message: format!("the disk of store {store_id} is full: region {region_id} waits for another leader"),

@@ -51,7 +51,8 @@ pub struct RegionHandle {
     watcher: Mutex<Option<Arc<AppliedRegions>>>,
     /// Readers use [`Registry::has_valid_lease`].
     pub(crate) lease: LeaderLease,
-    /// A follower may have served the entries up to this index, so the lease is usable only once they are applied.
+    /// A follower may have served the entries up to this index, so the lease is usable only once they are
+    /// applied.
     lease_floor: AtomicU64,
     /// The last term in which this peer gave up a write whose outcome was unknown.
     abandoned_term: AtomicU64,
@@ -103,7 +104,8 @@ impl RemoteMerge {
 pub(crate) struct PeerFlow {
     pub(crate) written: FlowCounter,
     pub(crate) read: Arc<FlowCounter>,
-    /// The load for the next heartbeat, and the epoch version at which it was measured. Boxed, because few regions have one.
+    /// The load for the next heartbeat, and the epoch version at which it was measured. Boxed, because few
+    /// regions have one.
     pub(crate) unreported_load: Mutex<Option<(u64, Box<rutile_proto::pdpb::RegionLoad>)>>,
 }
 
@@ -189,7 +191,8 @@ impl RegionHandle {
         self.replicated_index.load(Ordering::Relaxed)
     }
 
-    /// Records that all members have an index. A lower one is ignored, because a new leader starts without knowledge.
+    /// Records that all members have an index. A lower one is ignored, because a new leader starts without
+    /// knowledge.
     pub(crate) fn raise_replicated_index(&self, index: u64) {
         self.replicated_index.fetch_max(index, Ordering::Relaxed);
     }
@@ -450,7 +453,8 @@ impl Registry {
             self.get(ctx.region_id()).ok_or_else(|| region_error::region_not_found(ctx.region_id()))?;
         let delegate = handle.delegate();
         self.check_request(ctx, &handle, &delegate)?;
-        // A read with the read index zero accepts any state, so it gives a follower no reason to apply sooner.
+        // A read with the read index zero accepts any state, so it gives a follower no reason to apply
+        // sooner.
         let needs_recent = ctx.read_index.as_ref().is_none_or(|read_index| read_index.index > 0);
         if (ctx.replica_read || ctx.stale_read)
             && needs_recent

@@ -1,10 +1,11 @@
 //! The state of a store's repair, and the files that it keeps meanwhile.
 //!
-//! A replica is *broken* if it has lost state. A *fenced* one may have forgotten entries or votes, and takes no part in
-//! Raft. A *damaged* one has only lost keys, and still votes. The store reports both to PD, which replaces them.
+//! A replica is *broken* if it has lost state. A *fenced* one may have forgotten entries or votes, and takes
+//! no part in Raft. A *damaged* one has only lost keys, and still votes. The store reports both to PD, which
+//! replaces them.
 //!
-//! Invariant: a broken replica is destroyed only after a committed change of members or a merge. Its files stay linked
-//! until the region has its voters again:
+//! Invariant: a broken replica is destroyed only after a committed change of members or a merge. Its files
+//! stay linked until the region has its voters again:
 //!
 //! ```text
 //! damaged/REASON            why replicas are broken, one line per incident
@@ -88,7 +89,8 @@ fn region_dir(engine: &Engine, region_id: RegionId) -> PathBuf {
     kept_dir(engine).join(format!("{REGION_PREFIX}{region_id}"))
 }
 
-/// Arranges that the files of a region's replica are kept when it is destroyed, until the region has `voters` voters.
+/// Arranges that the files of a region's replica are kept when it is destroyed, until the region has `voters`
+/// voters.
 pub(super) fn keep(engine: &Engine, region_id: RegionId, voters: usize) -> io::Result<()> {
     let dir = region_dir(engine, region_id);
     let path = dir.join(VOTERS_FILE);
@@ -99,7 +101,8 @@ pub(super) fn keep(engine: &Engine, region_id: RegionId, voters: usize) -> io::R
     std::fs::write(path, voters.to_string())
 }
 
-/// Links the files of a replica that is about to be destroyed, if they are to be kept. After an error, it must stay.
+/// Links the files of a replica that is about to be destroyed, if they are to be kept. After an error, it
+/// must stay.
 pub(super) fn link_kept_files(engine: &Engine, region: &metapb::Region) -> rutile_kv_engine::Result<()> {
     let dir = region_dir(engine, region.id());
     if !dir.exists() {
@@ -142,8 +145,8 @@ fn link_log(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Deletes the kept files of the regions that pass `is_repaired`, which is given the voters that they must reach. Returns
-/// whether none are left.
+/// Deletes the kept files of the regions that pass `is_repaired`, which is given the voters that they must
+/// reach. Returns whether none are left.
 pub(super) fn release(engine: &Engine, is_repaired: impl Fn(RegionId, usize) -> bool) -> io::Result<bool> {
     let dir = kept_dir(engine);
     if !dir.exists() {

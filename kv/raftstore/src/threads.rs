@@ -1,7 +1,7 @@
 //! The assignment of regions to store threads and apply threads.
 //!
-//! It depends only on the region's id and the number of threads, so all messages for a region take the same queue
-//! for as long as the store runs.
+//! It depends only on the region's id and the number of threads, so all messages for a region take the same
+//! queue for as long as the store runs.
 
 use rutile_proto::ids::RegionId;
 
@@ -10,8 +10,8 @@ const FIBONACCI_MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// Returns which of `count` threads serves a region.
 ///
-/// Regions and their peers draw their ids from one sequence, so with three replicas the region ids are four apart,
-/// and a remainder would leave most threads idle. Fibonacci hashing spreads such progressions evenly.
+/// Regions and their peers draw their ids from one sequence, so with three replicas the region ids are four
+/// apart, and a remainder would leave most threads idle. Fibonacci hashing spreads such progressions evenly.
 pub(super) fn index_of(region_id: RegionId, count: usize) -> usize {
     let fraction = region_id.get().wrapping_mul(FIBONACCI_MULTIPLIER) >> 32;
     ((fraction * count as u64) >> 32) as usize

@@ -1,14 +1,16 @@
-//! Slows writers down when flushes and compactions fall behind, before RocksDB stalls. A stall would block the apply
-//! threads, and with them the commits and rollbacks that release locks. Counterpart of TiKV's flow controller.
+//! Slows writers down when flushes and compactions fall behind, before RocksDB stalls. A stall would block
+//! the apply threads, and with them the commits and rollbacks that release locks. Counterpart of TiKV's flow
+//! controller.
 //!
-//! Concurrent writes share the permitted rate equally, so a small write hardly waits for large ones.
+//! Concurrent writes share the permitted rate equally, so a small write hardly waits for large writes.
 //!
-//! A follower that catches up writes to the same engine, and its leaders do not know the pressure. Shortly before a write
-//! stop, the store drops large appends of committed entries, which Raft resends. It does not do so earlier, because a drop
-//! delays its region until the next heartbeat, wastes the appends behind it, and the region may need this store for its quorum.
+//! A follower that catches up writes to the same engine, and its leaders do not know the pressure. Shortly
+//! before a write stop, the store drops large appends of committed entries, which Raft resends. It does not
+//! do so earlier, because a drop delays its region until the next heartbeat, wastes the appends behind it,
+//! and the region may need this store for its quorum.
 //!
-//! Invariant: the throttle acts only before an entry enters this store's log, and its rate is never zero. Whatever is in the
-//! log is applied without delay.
+//! Invariant: the throttle acts only before an entry enters this store's log, and its rate is never zero.
+//! Whatever is in the log is applied without delay.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,7 +28,8 @@ const DELAY_MIN: Duration = Duration::from_micros(250);
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// Smaller appends are always accepted, so that regions with few writes do not fall behind.
 const LARGE_APPEND_BYTES_MIN: usize = 8 << 10;
-/// The pressure from which catching up is limited. It is reached at 24 files in level 0, and RocksDB stops writes at 36.
+/// The pressure from which catching up is limited. It is reached at 24 files in level 0, and RocksDB stops
+/// writes at 36.
 const CRITICAL_PRESSURE: f64 = 1.4;
 
 /// The write rate limit of a store.
@@ -84,7 +87,8 @@ impl WriteThrottle {
         }
     }
 
-    /// Returns whether a follower may append committed entries of this size, and counts them if they are limited.
+    /// Returns whether a follower may append committed entries of this size, and counts them if they are
+    /// limited.
     pub fn admit_catch_up(&self, bytes: usize) -> bool {
         if bytes < LARGE_APPEND_BYTES_MIN || !self.is_critical.load(Ordering::Relaxed) {
             return true;

@@ -2,8 +2,9 @@
 //! completes.
 //!
 //! Each request is first polled inline, so lease reads complete without a task. A request that must wait (for
-//! replication, locks or an election) continues in its own task and does not delay the others. If a request is
-//! large, or is about to read from the disk (`blocking_reads`), it keeps the thread, and a new task takes over the stream.
+//! replication, locks or an election) continues in its own task and does not delay the others. If a request
+//! is large, or is about to read from the disk (`blocking_reads`), it keeps the thread, and a new task takes
+//! over the stream.
 
 use std::future::poll_fn;
 use std::iter::Zip;

@@ -144,8 +144,8 @@ fn raw_gaps(ctx: Option<&Context>, start: &Bytes, end: &Bytes) -> Vec<(Bytes, By
     }
 }
 
-/// Splits a scan into the `(start_key, end_key)` of each unreserved part, in scan order. A reverse scan starts
-/// at its upper bound.
+/// Splits a scan into the `(start_key, end_key)` of each unreserved part, in scan order. A reverse scan
+/// starts at its upper bound.
 fn scan_parts(
     start: &Bytes,
     end: &Bytes,

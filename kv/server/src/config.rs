@@ -41,8 +41,8 @@ pub struct Config {
     pub load_split: LoadSplitConfig,
     /// Coprocessor settings.
     pub copr: CoprConfig,
-    /// Capacity of the version cache, which holds the latest versions of keys in frequent point gets, lock requests and
-    /// short scans.
+    /// Capacity of the version cache, which holds the latest versions of keys in frequent point gets, lock
+    /// requests and short scans.
     pub version_cache_size: ByteSize,
     /// The master key of the process, if the directory is encrypted.
     #[serde(skip)]
@@ -94,8 +94,8 @@ pub struct ResolvedTsConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct LoadSplitConfig {
-    /// Load of a store's leaders, in reads per second, from which its regions may be split. A written key counts as
-    /// several reads. 0 disables splitting by load.
+    /// Load of a store's leaders, in reads per second, from which its regions may be split. A written key
+    /// counts as several reads. 0 disables splitting by load.
     pub keys_per_second: u64,
     /// Time over which the load is measured. `0s` also disables balancing by load.
     pub window: ReadableDuration,

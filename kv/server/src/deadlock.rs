@@ -6,8 +6,9 @@
 //! exists and already existed before it asked. A wait in a cycle never ends by itself, so all edges existing
 //! at one instant proves the deadlock.
 //!
-//! The answers carry the weights by which that store chooses the victim. If that is another waiter, it tells the
-//! victim's store and reports its own edge again, so a lost message only leads to the same choice once more.
+//! The answers carry the weights by which that store chooses the victim. If that is another waiter, it tells
+//! the victim's store and reports its own edge again, so a lost message only leads to the same choice once
+//! more.
 //!
 //! No state is transferred when the detector changes: it closes its streams, and each store resends its edges
 //! to the new detector.
@@ -421,7 +422,8 @@ struct Confirmer {
     clients: HashMap<StoreId, DeadlockClient<Channel>>,
 }
 
-/// Wait-for edges from all stores that existed at the same instant, each with its store and the weight of its waiter.
+/// Wait-for edges from all stores that existed at the same instant, each with its store and the weight of its
+/// waiter.
 type EdgeSet = HashMap<(u64, u64, Bytes), (StoreId, u64)>;
 
 impl Confirmer {
@@ -488,8 +490,8 @@ impl Confirmer {
         edges
     }
 
-    /// Aborts the victim of a cycle that is entirely in `edges`. Returns false if the suspected wait goes on, and so must
-    /// be reported again.
+    /// Aborts the victim of a cycle that is entirely in `edges`. Returns false if the suspected wait goes on,
+    /// and so must be reported again.
     fn confirm(&self, suspect: &DeadlockResponse, edges: &EdgeSet) -> bool {
         let Some(entry) = &suspect.entry else { return true };
         let mut cycle = Vec::new();

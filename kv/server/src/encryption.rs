@@ -1,7 +1,8 @@
 //! The key of a store's directory, and the conversion of an unencrypted one.
 //!
-//! The conversion replaces each file of RocksDB by an encrypted copy, whose prefix shows that it is done. It copies the
-//! Raft log into a subdirectory of its own, since the log may be a mount point. That one's name records the progress:
+//! The conversion replaces each file of RocksDB by an encrypted copy, whose prefix shows that it is done. It
+//! copies the Raft log into a subdirectory of its own, since the log may be a mount point. That one's name
+//! records the progress:
 //!
 //! | Name | Next step |
 //! |---|---|
@@ -51,8 +52,8 @@ pub fn check(dir: &Path, master: Option<&MasterKey>) -> Result<()> {
     check_key_file(dir, key.as_ref())
 }
 
-/// Checks that the data has this key. If the key file were lost or another store's, intact files would look corrupt, and
-/// be salvaged. One matching file suffices, because the other may be damaged.
+/// Checks that the data has this key. If the key file were lost or another store's, intact files would look
+/// corrupt, and be salvaged. One matching file suffices, because the other may be damaged.
 fn check_key_file(dir: &Path, key: Option<&DataKey>) -> Result<()> {
     let paths = ["CURRENT", "IDENTITY"].map(|name| dir.join(ENGINE_DIR).join(name));
     let mut ids: Vec<Option<String>> =
@@ -72,8 +73,8 @@ pub(super) fn open(dir: &Path, master: Option<&MasterKey>) -> Result<Option<Data
     Ok(rutile_encryption::open_directory(dir, master, has_data(dir))?)
 }
 
-/// Checks that the conversion of a locked directory can start or continue. A store with a damaged log must repair it
-/// first, since it cannot start once the conversion has begun.
+/// Checks that the conversion of a locked directory can start or continue. A store with a damaged log must
+/// repair it first, since it cannot start once the conversion has begun.
 ///
 /// # Errors
 ///

@@ -70,7 +70,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const PD_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum number of leader transfers in progress. Each holds a range latch, which the commands on its tables must check.
+/// Maximum number of leader transfers in progress. Each holds a range latch, which the commands on its tables
+/// must check.
 const CONCURRENT_TRANSFERS_MAX: usize = 1024;
 /// Delay before a snapshot is refused for lack of space, because its sender tries again at once.
 const SNAPSHOT_REFUSAL_DELAY: Duration = Duration::from_secs(2);
@@ -164,7 +165,8 @@ async fn wait_if_unavailable(error: pd_client::Error) -> Result<(), Error> {
 }
 
 impl StoreNode {
-    /// Starts a store on its data directory, without opening any listener. It waits for as long as PD is unavailable.
+    /// Starts a store on its data directory, without opening any listener. It waits for as long as PD is
+    /// unavailable.
     ///
     /// # Errors
     ///
@@ -414,8 +416,9 @@ impl StoreNode {
         }
     }
 
-    /// Keeps a failed store out of the way until it is shut down. It goes on voting, so that stores which fail together
-    /// keep their quorums, but leads nothing. It stops as soon as it can no longer apply entries.
+    /// Keeps a failed store out of the way until it is shut down. It goes on voting, so that stores which
+    /// fail together keep their quorums, but leads nothing. It stops as soon as it can no longer apply
+    /// entries.
     pub async fn step_aside(&self) -> Infallible {
         while !self.engine.is_halted() {
             let give_way = async {
@@ -522,9 +525,9 @@ impl RaftMessageReceiver {
         }
     }
 
-    /// Returns the size up to which a full store receives a snapshot of a region: half that of its replica. A replica that
-    /// has missed a deletion can free its space in no other way. The size of a snapshot is known only at its end, because
-    /// the sender's files may still hold the deleted data.
+    /// Returns the size up to which a full store receives a snapshot of a region: half the size of the
+    /// store's replica. A replica that has missed a deletion can free its space in no other way. The size of
+    /// a snapshot is known only at its end, because the sender's files may still hold the deleted data.
     async fn shrinking_bytes_max(&self, region_id: RegionId) -> u64 {
         if self.raft.has_disk_space() || !self.refusal_pacer.delay().is_zero() {
             return 0;

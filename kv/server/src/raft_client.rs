@@ -1,8 +1,8 @@
 //! gRPC transport for Raft messages and snapshots.
 //!
-//! One task per destination store resolves its address and keeps one stream open, which takes the queued messages
-//! in batches. Messages are dropped when the queue is full, by count or by size, or the stream breaks; Raft is then notified that the
-//! peer is unreachable and resends what it needs.
+//! One task per destination store resolves its address and keeps one stream open, which takes the queued
+//! messages in batches. Messages are dropped when the queue is full, by count or by size, or the stream
+//! breaks; Raft is then notified that the peer is unreachable and resends what it needs.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -97,8 +97,8 @@ impl Queue {
 }
 
 impl RaftClient {
-    /// Creates a transport that resolves addresses through PD, and sends `snapshot_rate` bytes of snapshots per
-    /// second. Must be called within the tokio runtime that will send the messages.
+    /// Creates a transport that resolves addresses through PD, and sends `snapshot_rate` bytes of snapshots
+    /// per second. Must be called within the tokio runtime that will send the messages.
     #[must_use]
     pub fn new(pd: Arc<dyn PdClient>, snapshot_rate: ByteSize) -> Self {
         let inner = Inner {

@@ -102,8 +102,9 @@ fn error_message(error: rutile_kv_txn::Error) -> Result<String, errorpb::Error> 
 }
 
 impl Service {
-    /// Creates the service on top of `raft`, with timestamps from PD. Raw TTLs are measured in those timestamps, on
-    /// which all stores agree, so the scheduler must have fetched one before the first raw request.
+    /// Creates the service on top of `raft`, with timestamps from PD. Raw TTLs are measured in those
+    /// timestamps, on which all stores agree, so the scheduler must have fetched one before the first raw
+    /// request.
     #[must_use]
     pub fn new(raft: Arc<dyn RaftKv>, pd: Arc<dyn PdClient>, cluster_id: u64) -> Self {
         let mut inner =

@@ -173,8 +173,8 @@ async fn batch_responses_are_sent_as_requests_complete() {
     assert_eq!(empty.test_id, 1);
 }
 
-/// Sends `slow` on a stream to a store with one worker thread, while `gate` keeps it from completing. Checks that the
-/// requests after it are answered, and returns its response.
+/// Sends `slow` on a stream to a store with one worker thread, while `gate` keeps it from completing. Checks
+/// that the requests after it are answered, and returns its response.
 fn answer_others_first<Gate>(kv: &Arc<TestKv>, slow: RequestCmd, gate: impl FnOnce() -> Gate) -> ResponseCmd {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (requests, stream) = tokio::sync::mpsc::channel(4);

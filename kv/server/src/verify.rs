@@ -1,8 +1,9 @@
-//! Verification of a running store's files, slowly in the background and at full speed on request, and the HTTP
-//! endpoints about damage.
+//! Verification of a running store's files, slowly in the background and at full speed on request, and the
+//! HTTP endpoints about damage.
 //!
-//! A pass finds damage while the other replicas are still good. It writes RocksDB's MANIFEST again, and reads the Raft
-//! log and the SST files. Damage is reported like a failed read, so the process restarts and [salvages](super::salvage) it.
+//! A pass finds damage while the other replicas are still good. It writes RocksDB's MANIFEST again, and reads
+//! the Raft log and the SST files. Damage is reported like a failed read, so the process restarts and
+//! [salvages](super::salvage) it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Election scenarios: no peer votes during the leader's lease, and a leader that is merely slow is not replaced.
+//! Election scenarios: no peer votes during the leader's lease, and a leader that is merely slow is not
+//! replaced.
 
 use std::sync::atomic::Ordering;
 
@@ -88,8 +89,8 @@ impl World {
         Some((i, handle.delegate().term))
     }
 
-    /// Returns the senders of the votes and pre-votes, and of the requests for them, that are in flight. No message
-    /// arrives in the step that sends it, so a check after every step misses none.
+    /// Returns the senders of the votes and pre-votes, and of the requests for them, that are in flight. No
+    /// message arrives in the step that sends it, so a check after every step misses none.
     fn electing_stores(&self) -> Vec<StoreId> {
         let is_election = |message: Message| match message.get_msg_type() {
             MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => true,
@@ -138,8 +139,9 @@ impl World {
     }
 }
 
-/// Isolates a hibernating leader whose lease one follower's store keeps renewing, and applies `disturb` to each follower.
-/// Checks that this follower neither votes nor campaigns until the lease has expired, and that one is elected afterwards.
+/// Isolates a hibernating leader whose lease one follower's store keeps renewing, and applies `disturb` to
+/// each follower. Checks that this follower neither votes nor campaigns until the lease has expired, and that
+/// one is elected afterwards.
 fn check_lease_is_respected(disturb: fn(&mut World, usize)) {
     check_lease_is_respected_after(|_| (), disturb);
 }
@@ -206,7 +208,8 @@ fn lease_is_respected_after_a_restart() {
     check_lease_is_respected(|world, follower| world.crash(follower, MS));
 }
 
-/// The followers lose the split in the crash, and create the peers of the new region again when they replay it.
+/// The followers lose the split in the crash, and create the peers of the new region again when they replay
+/// it.
 #[test]
 #[cfg_attr(not(test_build), ignore = "needs the test build")]
 fn lease_is_respected_after_a_replayed_split() {
@@ -262,8 +265,8 @@ fn lease_resumes_after_a_failed_transfer_whose_request_arrives_late() {
     world.finish_and_check();
 }
 
-/// Lets the followers replace a hibernating leader whose store keeps asking for their support. Then writes through the
-/// new leader, and reads through the old one.
+/// Lets the followers replace a hibernating leader whose store keeps asking for their support. Then writes
+/// through the new leader, and reads through the old one.
 fn read_from_replaced_leader(bug: Option<Bug>, checks_leases: bool) {
     let mut world = World::with_long_leases(1, bug);
     world.hibernate();
@@ -300,8 +303,8 @@ fn detects_lease_after_a_vote_despite_support() {
     read_from_replaced_leader(Some(Bug::VoteDespiteSupport), true);
 }
 
-/// Checks that `disturb` changes neither the leader nor the term. The election timeout is 1 s, and a follower that
-/// has lost its connection campaigns after about 600 ms.
+/// Checks that `disturb` changes neither the leader nor the term. The election timeout is 1 s, and a follower
+/// that has lost its connection campaigns after about 600 ms.
 fn check_leader_is_kept(disturb: fn(&mut World)) {
     for seed in seeds("1-2") {
         replayable(seed, || {

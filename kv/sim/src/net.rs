@@ -58,7 +58,8 @@ pub(super) struct SimNetwork {
     pub(super) blocked_links: Vec<(StoreId, StoreId)>,
     /// Stores whose messages for one region are lost.
     pub(super) muted_peers: Vec<(StoreId, RegionId)>,
-    /// The stores between which lease renewals pass even on blocked links, as if only their regions' messages were lost.
+    /// The stores between which lease renewals pass even on blocked links, as if only their regions' messages
+    /// were lost.
     pub(super) renewing_stores: Vec<StoreId>,
     pub(super) fault_rates: FaultRates,
     sent: u64,

@@ -277,7 +277,8 @@ fn merge_rolls_back_when_target_leaves_the_leaders_store() {
     }
 }
 
-/// The source has no quorum meanwhile, so that it applies its prepare only when the target has left all of its stores.
+/// The source has no quorum meanwhile, so that it applies its prepare only when the target has left all of
+/// its stores.
 #[test]
 #[cfg_attr(not(test_build), ignore = "needs the test build")]
 fn merge_rolls_back_when_target_splits_and_leaves_all_stores() {
@@ -319,8 +320,8 @@ fn merge_rolls_back_when_target_splits_and_leaves_all_stores() {
     world.finish_and_check();
 }
 
-/// Store 2 commits the merge and splits. Store 1 gets the smaller target by snapshot, and leads a quorum of the source with
-/// store 3, which applies nothing.
+/// Store 2 commits the merge and splits. Store 1 gets the smaller target by snapshot, and leads a quorum of
+/// the source with store 3, which applies nothing.
 #[test]
 #[cfg_attr(not(test_build), ignore = "needs the test build")]
 fn merge_that_a_snapshot_has_skipped_is_not_rolled_back() {
@@ -447,8 +448,8 @@ fn snapshot_is_applied_while_its_region_splits() {
     }
 }
 
-/// Checks that a follower is sent no further snapshots while it flushes for one. `cause` gets the follower's node, and
-/// makes it need a snapshot.
+/// Checks that a follower is sent no further snapshots while it flushes for one. `cause` gets the follower's
+/// node, and makes it need a snapshot.
 fn check_slow_flush(cause: fn(&mut World, usize)) {
     let mut world = World::with_leader(1);
     let (leader, _) = world.leader(b"").unwrap();
@@ -492,7 +493,8 @@ fn follower_keeps_its_leader_in_office_during_a_slow_flush() {
     world.finish_and_check();
 }
 
-/// The requested index is not committed, and the next leader cannot commit it without sending the follower an entry.
+/// The requested index is not committed, and the next leader cannot commit it without sending the follower an
+/// entry.
 #[test]
 #[cfg_attr(not(test_build), ignore = "needs the test build")]
 fn snapshot_request_of_an_earlier_term_does_not_block_the_quorum() {

@@ -106,7 +106,8 @@ pub(super) struct World {
     pub(super) pd: SimPd,
     config: Config,
     leaders: Leaders,
-    /// Whether each step checks that no replaced leader holds a lease, which clients would notice only by chance.
+    /// Whether each step checks that no replaced leader holds a lease, which clients would notice only by
+    /// chance.
     pub(super) checks_leases: bool,
     pub(super) pending: Vec<PendingOp>,
     pub(super) admin: Vec<(usize, String, SimFuture<()>)>,

@@ -1,6 +1,7 @@
 //! Fills the version cache after misses.
 //!
-//! A fill costs as much as a hundred reads from the engine, so it runs on another thread and no read waits for it.
+//! A fill costs as much as a hundred reads from the engine, so it runs on another thread and no read waits
+//! for it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -26,7 +27,8 @@ const QUEUED_READ_AHEADS_MAX: usize = 1024;
 pub enum MissKind {
     /// A write gains less than a read, because the apply thread then has to maintain its entry.
     Write = 1,
-    /// A key of a lock request. Like a write, but it leads to fills at once while memory and CPU time are plentiful.
+    /// A key of a lock request. Like a write, but it leads to fills at once while memory and CPU time are
+    /// plentiful.
     Lock = 2,
     PointRead = 4,
     Scan = 32,
@@ -84,12 +86,14 @@ struct FillRequest {
     ctx: Context,
     cache: CacheView,
     keys: Vec<Vec<u8>>,
-    /// The misses have not paid for the fills, which therefore run only while memory and CPU time are plentiful.
+    /// The misses have not paid for the fills, which therefore run only while memory and CPU time are
+    /// plentiful.
     reads_ahead: bool,
 }
 
 impl FillRequest {
-    /// Fills the cache around the keys. The reference is weak so that this does not keep a stopped store open.
+    /// Fills the cache around the keys. The reference is weak so that this does not keep a stopped store
+    /// open.
     fn run(&self, raft: &Weak<dyn RaftKv>) {
         let FillRequest { ctx, cache, keys, reads_ahead } = self;
         let snapshot = || {

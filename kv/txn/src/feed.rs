@@ -1,12 +1,12 @@
 //! The store's side of the change feed: the `EventFeed` RPC. Counterpart of TiKV's `cdc` component.
 //!
-//! One task serves the subscriptions of a call. After each round of resolved timestamps, it sends every subscription's
-//! versions up to its region's resolved timestamp, and then that timestamp. It learns their keys from a
-//! [`CommitBuffer`], or from an incremental scan if the buffer has a gap. A subscription lasts for one term and one
-//! epoch version of its region, or until a commit arrives below a resolved timestamp.
+//! One task serves the subscriptions of a call. After each round of resolved timestamps, it sends every
+//! subscription's versions up to its region's resolved timestamp, and then that timestamp. It learns their
+//! keys from a [`CommitBuffer`], or from an incremental scan if the buffer has a gap. A subscription lasts
+//! for one term and one epoch version of its region, or until a commit arrives below a resolved timestamp.
 //!
-//! The subscriptions of quiet regions are *parked*: the task does not visit them until their region wakes, and sends one
-//! resolved timestamp for all of them.
+//! The subscriptions of quiet regions are *parked*: the task does not visit them until their region wakes,
+//! and sends one resolved timestamp for all of them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,7 +46,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// Time for which a transaction's locks hold back a region before they are reported.
 const LOCK_REPORT_DELAY: Duration = Duration::from_millis(200);
-/// Additional time until a large transaction is reported again. It is in many regions for long, and each push is a write.
+/// Additional time until a large transaction is reported again. It is in many regions for long, and each push
+/// is a write.
 const LARGE_REPORT_DELAY: Duration = Duration::from_millis(800);
 /// Number of transactions per subscription whose locks are timed.
 const LOCK_OWNERS_MAX: usize = 64;
@@ -57,8 +58,8 @@ const FILE_BOUND_INTERVAL: Duration = Duration::from_secs(5);
 /// Amount by which a commit timestamp that a store has derived may be ahead of PD.
 const FILE_BOUND_MARGIN_MS: u64 = 1000;
 
-/// Streams the changes of the requested ranges until every subscription has ended with an error, the store stops or
-/// the stream is dropped. With `hides_reserved`, the keys of the SQL layer are left out.
+/// Streams the changes of the requested ranges until every subscription has ended with an error, the store
+/// stops or the stream is dropped. With `hides_reserved`, the keys of the SQL layer are left out.
 #[must_use]
 pub fn event_feed(
     scheduler: &Scheduler,
@@ -94,7 +95,8 @@ pub fn event_feed(
         }
     });
     let next = |(mut receiver, raft): (mpsc::Receiver<EventFeedResponse>, Weak<dyn RaftKv>)| async move {
-        // A stalled store cannot learn that it has been replaced. Its silence makes the client look elsewhere.
+        // A stalled store cannot learn that it has been replaced. Its silence makes the client look
+        // elsewhere.
         while raft.upgrade().is_some_and(|raft| raft.is_stalled()) {
             tokio::time::sleep(HEARTBEAT_INTERVAL).await;
         }
@@ -141,7 +143,8 @@ struct Subscription {
     sent: Timestamp,
     /// When the region's resolved timestamp last passed `sent`, or its leader was woken.
     advanced_at: Instant,
-    /// The transactions that may hold back the region, by start timestamp, with the time from which their delay counts.
+    /// The transactions that may hold back the region, by start timestamp, with the time from which their
+    /// delay counts.
     lock_owners: HashMap<Timestamp, Instant>,
     _region: SubscribedRegion,
 }
@@ -215,8 +218,8 @@ impl Feed {
         }
     }
 
-    /// Moves the subscriptions whose regions have woken to `subscriptions`. Returns a resolved timestamp for those that stay
-    /// parked, which is at least the last one.
+    /// Moves the subscriptions whose regions have woken to `subscriptions`. Returns a resolved timestamp for
+    /// the subscriptions that stay parked, which is at least the timestamp that was last sent for them.
     async fn unpark_woken(&mut self, subscriptions: &mut Vec<Subscription>) -> Timestamp {
         let (quiet_ts, mut woken) = self.scheduler.resolved_ts().poll_quiet(&self.woken);
         let quiet_sent = Timestamp(self.quiet_sent.load(Ordering::SeqCst));
@@ -345,7 +348,7 @@ impl Feed {
         Ok(())
     }
 
-    /// Sends the changes up to `until` from an incremental scan, and buffers the later ones.
+    /// Sends the changes up to `until` from an incremental scan, and buffers later changes.
     async fn scan(&mut self, subscription: &Subscription, until: Timestamp) -> Result<()> {
         let mut rest = Some(subscription.buffer.filter().lower.clone());
         while let Some(start) = rest {
@@ -362,8 +365,8 @@ impl Feed {
         Ok(())
     }
 
-    /// Reads and sends versions. Even if there are none, it checks that the region is still here and that garbage
-    /// collection has removed nothing that should have been sent.
+    /// Reads and sends versions. Even if there are none, it checks that the region is still here and that
+    /// garbage collection has removed nothing that should have been sent.
     async fn send_changes(&mut self, subscription: &Subscription, versions: Vec<Vec<u8>>) -> Result<()> {
         let mut versions = versions.into_iter();
         let selection = self.selection;
@@ -383,7 +386,8 @@ impl Feed {
         }
     }
 
-    /// Returns a lock of a transaction that has held back the region for a while. The client finds the others itself.
+    /// Returns a lock of a transaction that has held back the region for a while. The client finds the others
+    /// itself.
     fn stalled_lock(&self, subscription: &mut Subscription) -> Result<Option<LockInfo>> {
         let region_id = subscription.ctx.region_id();
         let owners = self.scheduler.resolved_ts().lock_owners(region_id, LOCK_OWNERS_MAX);

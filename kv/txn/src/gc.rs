@@ -6,8 +6,9 @@
 //! Removal is an ordinary command (latches, a fresh snapshot, one replicated write), so it is ordered with
 //! other commands on the same keys and all replicas remove the same records.
 //!
-//! The leader replicates the beginning of a sweep, checkpoints and its end as the region's [`GcProgress`]. It reads only
-//! after the beginning was applied, so a write record is either seen by the sweep or counted as written since.
+//! The leader replicates the beginning of a sweep, checkpoints and its end as the region's [`GcProgress`]. It
+//! reads only after the beginning was applied, so a write record is either seen by the sweep or counted as
+//! written since.
 //!
 //! A store acts on a safe point only after it has known it for two polls. By then the other stores know it
 //! too, and reject reads below it if they become leader.
@@ -122,7 +123,8 @@ impl GcWorker {
         }
     }
 
-    /// Polls the safe point forever, and after each poll sends the one that may be acted on.
+    /// Polls the safe point forever, and stops serving older reads at once. Garbage is removed only up to the
+    /// safe point of `SAFE_POINT_DELAY_POLLS` polls ago, which is sent to `polled`.
     async fn poll_safe_point(&self, polled: watch::Sender<Timestamp>) {
         let mut recent = VecDeque::new();
         loop {
@@ -223,7 +225,8 @@ impl GcWorker {
     }
 }
 
-/// Advances a sweep up to a batch of keys that have garbage. Returns those keys and the number of bytes that it has read.
+/// Advances a sweep up to a batch of keys that have garbage. Returns those keys and the number of bytes that
+/// it has read.
 pub(crate) fn find_garbage(snapshot: &RegionSnapshot, sweep: &mut GcProgress) -> Result<(Vec<Key>, usize)> {
     let lower = sweep.resume_key.take().unwrap_or_default().to_vec();
     let options = IterOptions { lower, skip_cache: true, ..IterOptions::default() };
@@ -233,8 +236,8 @@ pub(crate) fn find_garbage(snapshot: &RegionSnapshot, sweep: &mut GcProgress) ->
     let mut keys: Vec<Key> = Vec::new();
     let mut current = Vec::<u8>::new();
     let mut read_bytes = 0;
-    // Whether the key has a version at or below the safe point before this record, and whether the previous record of
-    // the key is above the safe point.
+    // Whether the key has a version at or below the safe point before this record, and whether the previous
+    // record of the key is above the safe point.
     let mut covered = false;
     let mut follows_recent = false;
     let mut compaction = GcFilter::new(gc_rule_for(safe_point));

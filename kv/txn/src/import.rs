@@ -23,7 +23,8 @@ use crate::mvcc::write::encode_put;
 /// Counter that makes temporary file names unique.
 static NEXT_FILE_ID: AtomicU64 = AtomicU64::new(0);
 
-/// The longest time to which waiting for compactions extends an upload. It is well below the client's request timeout.
+/// The longest time to which waiting for compactions extends an upload. It is well below the client's request
+/// timeout.
 const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Uploads below this size wait less, in proportion, because they cause little compaction.
 const FULL_WAIT_BYTES_MIN: u64 = 1 << 20;
@@ -53,12 +54,14 @@ impl Importer {
     /// Writes committed pairs, sorted by key, into one SST file per affected column family. `meta` identifies
     /// the region and the upload. This call blocks, and the files are durable when it returns.
     ///
-    /// An upload that is cut off looks like one that has ended, and the leader may ingest the complete files of the
-    /// other stores under the same name. So no file is kept if there are fewer pairs than `meta.total_kvs`.
+    /// An upload that is cut off looks like one that has ended, and the leader may ingest the complete files
+    /// of the other stores under the same name. So no file is kept if there are fewer pairs than
+    /// `meta.total_kvs`.
     ///
     /// # Errors
     ///
-    /// Fails on I/O errors, a full disk, unsorted keys, missing pairs, a missing commit timestamp or an invalid id.
+    /// Fails on I/O errors, a full disk, unsorted keys, missing pairs, a missing commit timestamp or an
+    /// invalid id.
     pub fn write(
         &self,
         meta: &SstMeta,
@@ -87,9 +90,10 @@ impl Importer {
         written
     }
 
-    /// Prepares the engine for written files, so that ingesting them delays neither the apply thread nor other writers:
-    /// waits for compactions that have fallen behind, then flushes the memtables if the files overlap them.
-    /// `elapsed` is the time that the upload has taken so far. Ingestion is correct without this.
+    /// Prepares the engine for written files, so that ingesting them delays neither the apply thread nor
+    /// other writers: waits for compactions that have fallen behind, then flushes the memtables if the files
+    /// overlap them. `elapsed` is the time that the upload has taken so far. Ingestion is correct without
+    /// this.
     ///
     /// # Errors
     ///
@@ -117,8 +121,8 @@ impl Importer {
     }
 }
 
-/// Waits until there is no [write pressure](Engine::write_pressure). The wait is limited in proportion to the pressure, so
-/// that a load still advances when other writers keep the pressure up.
+/// Waits until there is no [write pressure](Engine::write_pressure). The wait is limited in proportion to the
+/// pressure, so that a load still advances when other writers keep the pressure up.
 async fn wait_for_compactions(bytes: u64, mut elapsed: Duration, pressure: impl Fn() -> f64) {
     let limit = COMPACTION_WAIT_MAX.mul_f64((bytes as f64 / FULL_WAIT_BYTES_MIN as f64).min(1.0));
     while elapsed < limit.mul_f64(pressure().min(1.0)) {
@@ -201,7 +205,8 @@ impl SstFileSet<'_> {
         for PendingSst { writer, temporary, mut meta } in self.open.iter_mut().filter_map(Option::take) {
             let text = |e: std::io::Error| e.to_string();
             writer.finish().map_err(|e| e.to_string())?;
-            // Loaded rows are soon read by queries or by a compaction. A larger store would evict them before that.
+            // Loaded rows are soon read by queries or by a compaction. A larger store would evict them before
+            // that.
             if self.engine.used_size_bytes() <= rutile_base::memory::limit_bytes() as u64 / 4 {
                 prefetch_file(&temporary);
             }

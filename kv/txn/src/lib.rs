@@ -1,5 +1,5 @@
-//! Transactional commands: the store's side of the Percolator protocol, on top of the records in [`mvcc`]. The
-//! crate also holds the other two ways to write keys: the [`raw`] API and the [`import`] of SST files.
+//! Transactional commands: the store's side of the Percolator protocol, on top of the records in [`mvcc`].
+//! The crate also holds the other two ways to write keys: the [`raw`] API and the [`import`] of SST files.
 //!
 //! A write command acquires the latches of its keys, takes a region snapshot, runs the pure checks in
 //! [`actions`], replicates one write, releases the latches and wakes lock waiters. A read command raises

@@ -1,5 +1,5 @@
-//! A file system wrapper with which a simulated crash loses unsynced log writes. Outside of tests, the wrapper only
-//! forwards each call.
+//! A file system wrapper with which a simulated crash loses unsynced log writes. Outside of tests, the
+//! wrapper only forwards each call.
 //!
 //! All writes go to real files. On a crash, the data written since each file's last sync is cut at a sector
 //! boundary, and the rest reads as zeros, like preallocated space.
@@ -52,7 +52,7 @@ impl LossyFs {
         self.simulation().is_some_and(|state| state.crashed)
     }
 
-    /// Makes the next sync fail. Later ones succeed, as they do on Linux.
+    /// Makes the next sync fail. Later syncs succeed, as they do on Linux.
     pub(crate) fn fail_next_sync(&self) {
         self.simulation().expect("the file system is simulated").fails_next_sync = true;
     }

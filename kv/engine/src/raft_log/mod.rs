@@ -95,8 +95,8 @@ impl RaftLog {
         Self::open_on(dir, config, default_fs())
     }
 
-    /// Opens a log that may be damaged, in order to copy it. Single flipped bits are corrected in its files. Other
-    /// damage to entries shows when they are read.
+    /// Opens a log that may be damaged, in order to copy it. Single flipped bits are corrected in its files.
+    /// Other damage to entries shows when they are read.
     ///
     /// # Errors
     ///
@@ -280,7 +280,8 @@ impl RaftLog {
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::Corruption`] if a file is damaged, and with another error if the log cannot be read or written.
+    /// Fails with [`Error::Corruption`] if a file is damaged, and with another error if the log cannot be
+    /// read or written.
     pub fn verify_files(&self, pace: Pace<'_>) -> Result<bool> {
         let append = || {
             let mut batch = self.batch();
@@ -306,8 +307,8 @@ impl RaftLog {
         self.get_decoded(RegionId(STORE_KEY_SPACE), IDENT_KEY)
     }
 
-    /// Returns the ID below which the store creates no peer for a message, because it may have had that peer and lost
-    /// it. `u64::MAX` stands for an ID that the next start has yet to get from PD.
+    /// Returns the ID below which the store creates no peer for a message, because it may have had that peer
+    /// and lost it. `u64::MAX` stands for an ID that the next start has yet to get from PD.
     ///
     /// # Errors
     ///
@@ -325,7 +326,8 @@ impl RaftLog {
         Ok(self.get_decoded::<u64>(RegionId(STORE_KEY_SPACE), GENERATION_KEY)?.unwrap_or(0))
     }
 
-    /// Returns whether a region's replica may have forgotten entries or votes, and so must take no part in Raft.
+    /// Returns whether a region's replica may have forgotten entries or votes, and so must take no part in
+    /// Raft.
     ///
     /// # Errors
     ///
@@ -352,7 +354,8 @@ impl RaftLog {
         self.get_decoded(region_id, TRUNCATED_KEY)
     }
 
-    /// Returns the snapshot being applied to a region. Its index and term are those of the truncated state.
+    /// Returns the snapshot being applied to a region. The truncated state holds the snapshot's index and
+    /// term.
     ///
     /// # Errors
     ///
@@ -541,7 +544,8 @@ impl RaftLogBatch {
         Ok(self.batch.put(STORE_KEY_SPACE, GENERATION_KEY.to_vec(), generation.encode_to_vec())?)
     }
 
-    /// [Fences](RaftLog::is_fenced) a region's replica until its log is removed. The batch must also raise the peer floor.
+    /// [Fences](RaftLog::is_fenced) a region's replica until its log is removed. The batch must also raise
+    /// the peer floor.
     ///
     /// # Errors
     ///

@@ -1,8 +1,9 @@
 //! Encryption of the entries of the Raft log.
 //!
-//! raft-engine stores an entry with only the index and, as its data, the whole original entry, sealed with AES-GCM. Its
-//! framing and checksums stay readable, so that torn writes and damage are recognized as without encryption. A cipher
-//! beneath the files would hide them, and would reuse its key stream after a torn tail is cut off.
+//! raft-engine stores an entry with only the index and, as its data, the whole original entry, sealed with
+//! AES-GCM. Its framing and checksums stay readable, so that torn writes and damage are recognized as without
+//! encryption. A cipher beneath the files would hide them, and would reuse its key stream after a torn tail
+//! is cut off.
 
 use protobuf::Message as _;
 use raft::eraftpb::Entry;

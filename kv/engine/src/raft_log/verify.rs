@@ -4,8 +4,9 @@
 //! in the middle of that file would silently drop acknowledged entries. This module checks every record and
 //! accepts a broken one only if it could be a torn write of the last, unacknowledged append.
 //!
-//! raft-engine reads a record's entries only when they are needed, except in the last record of a file, which it cuts
-//! off if they are broken. A log with other broken entries can therefore be opened, to save what is readable.
+//! raft-engine reads a record's entries only when they are needed, except in the last record of a file, which
+//! it cuts off if they are broken. A log with other broken entries can therefore be opened, to save what is
+//! readable.
 //!
 //! A record consists of `len << 8 | compression` (u64 BE), the footer offset (u64 BE), the entries with their
 //! CRC32 (LE), and the footer with its CRC32 (LE) XOR the file number. A file starts with a magic string, its
@@ -29,8 +30,8 @@ const CRC_SIZE_BYTES: usize = 4;
 /// Disks write a sector atomically.
 const SECTOR_SIZE_BYTES: usize = 512;
 const MARKER_NAME: &str = "CLEAN";
-/// Largest block in which a flipped bit is corrected. Up to this size, CRC-32 cannot mistake two flipped bits for one.
-/// It takes other damage for one flipped bit at most once in 65,000 times.
+/// Largest block in which a flipped bit is corrected. Up to this size, CRC-32 cannot mistake two flipped bits
+/// for one. It takes other damage for one flipped bit at most once in 65,000 times.
 const CORRECTED_BLOCK_BYTES_MAX: usize = 8 << 10;
 
 /// Whether a verification accepts broken entries that raft-engine would not notice when it opens the log.
@@ -46,8 +47,8 @@ pub(super) struct CleanMarker {
 }
 
 impl CleanMarker {
-    /// Reads the marker of the last shutdown, or returns `None` if it was not clean. A damaged marker is ignored, so that
-    /// the log is verified as after a crash.
+    /// Reads the marker of the last shutdown, or returns `None` if it was not clean. A damaged marker is
+    /// ignored, so that the log is verified as after a crash.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(MARKER_NAME);
         let text = match fs::read(&path) {
@@ -168,8 +169,9 @@ pub(super) fn verify_dir(dir: &Path, marker: Option<&CleanMarker>, entries: Brok
     Ok(())
 }
 
-/// Verifies the files of a log that is in use, and returns whether `pace` has let it finish. A read can overlap an append
-/// and see only parts of it, so an error counts only if it is repeated after a call of `append`.
+/// Verifies the files of a log that is in use, and returns whether `pace` has let it finish. A read can
+/// overlap an append and see only parts of it, so an error counts only if it is repeated after a call of
+/// `append`.
 pub(super) fn verify_live(dir: &Path, append: &dyn Fn() -> Result<()>, pace: Pace<'_>) -> Result<bool> {
     // The last record so far can then no longer pass for a torn one.
     append()?;
@@ -274,7 +276,8 @@ fn all_zero(data: &[u8]) -> bool {
     data.iter().all(|b| *b == 0)
 }
 
-/// Returns the positions of the entries and the footer of the first record in `rest`, if its header is plausible.
+/// Returns the positions of the entries and the footer of the first record in `rest`, if its header is
+/// plausible.
 fn blocks(rest: &[u8]) -> Option<(Range<usize>, Range<usize>)> {
     let word = |at: usize| rest.get(at..at + 8)?.try_into().ok().map(u64::from_be_bytes);
     let head = word(0)?;
@@ -352,7 +355,8 @@ fn header_flipped(rest: &[u8], signature: u32) -> bool {
     correct_header(&mut rest.to_vec(), signature).is_some()
 }
 
-/// Corrects, in all files of a log that is not open, each header and small block that has a single flipped bit.
+/// Corrects, in all files of a log that is not open, each header and small block that has a single flipped
+/// bit.
 pub(super) fn correct_flipped_bits(dir: &Path) -> Result<()> {
     for file in log_files(dir)? {
         let mut data = file.read()?;
@@ -368,7 +372,8 @@ pub(super) fn correct_flipped_bits(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Corrects the contents of a file as far as its records can be followed. Returns the offsets of the changed bytes.
+/// Corrects the contents of a file as far as its records can be followed. Returns the offsets of the changed
+/// bytes.
 fn correct_file(data: &mut [u8], seq: u64) -> Vec<usize> {
     let mut changed = Vec::new();
     if header(data, seq).is_none() {

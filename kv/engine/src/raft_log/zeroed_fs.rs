@@ -4,9 +4,9 @@
 //! must then write that too. Overwriting zeros that are already on disk syncs only the data, in little more
 //! than half the time.
 //!
-//! The wrapper also makes a failed sync final. raft-engine gives the writers of a group their results before it syncs,
-//! and panics if that fails. Unwinding would release them with a success, and the next sync could succeed although the
-//! kernel has dropped the pages.
+//! The wrapper also makes a failed sync final. raft-engine gives the writers of a group their results before
+//! it syncs, and panics if that fails. Unwinding would release them with a success, and the next sync could
+//! succeed although the kernel has dropped the pages.
 
 use std::io::{Result, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -20,8 +20,8 @@ use rutile_base::supervisor;
 const PAGE_BYTES: u64 = 4096;
 /// Number of bytes zero-filled at a time.
 const AHEAD_BYTES: u64 = 256 << 10;
-/// Largest append that triggers zero-filling. For larger ones, writing everything twice costs more than the
-/// metadata.
+/// Largest append that triggers zero-filling. For larger appends, writing everything twice costs more than
+/// the metadata.
 const APPEND_BYTES_MAX: usize = 32 << 10;
 
 /// Wraps another file system to zero-fill its files.

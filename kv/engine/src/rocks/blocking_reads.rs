@@ -1,12 +1,14 @@
 //! Keeps disk reads from stalling an async worker thread.
 //!
-//! RocksDB reads are synchronous. Nearly all are served from memory, which is much cheaper than passing them to another
-//! thread. Within [`detect`] or [`detect_plain`], a read therefore tries the memtables and the block cache first. Only if that fails does
-//! the thread hand its other work over, and then read from the disk.
+//! RocksDB reads are synchronous. Nearly all are served from memory, which is much cheaper than passing them
+//! to another thread. Within [`detect`] or [`detect_plain`], a read therefore tries the memtables and the
+//! block cache first. Only if that fails does the thread hand its other work over, and then read from the
+//! disk.
 //!
-//! That would cost a quarter of the throughput if the operating system's page cache serves all of these misses. So it is
-//! done only for a time after each request that has read from a storage device, in proportion to that request's duration.
-//! Frequent or slow device reads keep it on. An occasional one blocks its worker, which costs less.
+//! That would cost a quarter of the throughput if the operating system's page cache serves all of these
+//! misses. So it is done only for a time after each request that has read from a storage device, in
+//! proportion to that request's duration. Frequent or slow device reads keep it on. An occasional one blocks
+//! its worker, which costs less.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -22,8 +24,9 @@ use crate::in_unit_tests;
 
 /// Work that takes longer than this may have waited for a slow device.
 const FAST_WORK_MAX: Duration = Duration::from_micros(500);
-/// Work that has read from a device extends the time of hand-overs by this multiple of its duration. Reads that are not
-/// handed over therefore take at most about a twentieth of a worker's time, which is well below the cost of hand-overs.
+/// Work that has read from a device extends the time of hand-overs by this multiple of its duration. Reads
+/// that are not handed over therefore take at most about a twentieth of a worker's time, which is well below
+/// the cost of hand-overs.
 const ACTIVE_TIME_FACTOR: u32 = 20;
 
 /// Maximum time for which device reads are expected after the last one.
@@ -31,8 +34,8 @@ fn active_time_max() -> Duration {
     Duration::from_secs(if in_unit_tests!() { 60 } else { 5 })
 }
 
-/// Maximum number of threads that have given up their worker. They count against tokio's 512 blocking threads, which
-/// scans need too.
+/// Maximum number of threads that have given up their worker. They count against tokio's 512 blocking
+/// threads, which scans need too.
 const HAND_OVERS_MAX: usize = 128;
 
 /// The device reads of all requests in this process.
@@ -51,7 +54,8 @@ impl DeviceActivity {
         DeviceActivity { is_active: AtomicBool::new(false), active_until: Mutex::new(None) }
     }
 
-    /// Records work that ended at `now`. `waited` is its duration if it has read from a device, and zero otherwise.
+    /// Records work that ended at `now`. `waited` is its duration if it has read from a device, and zero
+    /// otherwise.
     fn record(&self, now: Instant, waited: Duration) {
         let mut active_until = self.active_until.lock();
         let remaining = active_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
@@ -62,7 +66,8 @@ impl DeviceActivity {
     }
 }
 
-/// Returns whether this thread has read from a storage device since its last call (`ru_inblock` of `getrusage(2)`).
+/// Returns whether this thread has read from a storage device since its last call (`ru_inblock` of
+/// `getrusage(2)`).
 #[allow(unsafe_code)]
 fn has_read_device() -> bool {
     #[cfg(not(target_os = "linux"))]
@@ -151,8 +156,8 @@ pub(super) fn is_detecting() -> bool {
     CURRENT_SCOPE.with_borrow(Option::is_some) && DEVICE.is_active.load(Ordering::Relaxed)
 }
 
-/// Runs `work`, which may take long. Within [`detect`], first calls the hook and lets another thread take over the
-/// other tasks of this worker, unless too many threads are blocking already.
+/// Runs `work`, which may take long. Within [`detect`], first calls the hook and lets another thread take
+/// over the other tasks of this worker, unless too many threads are blocking already.
 pub fn block<T>(work: impl FnOnce() -> T) -> T {
     let guard = ScopeGuard(CURRENT_SCOPE.take());
     match &guard.0 {

@@ -1,7 +1,7 @@
 //! Keeps compactions from filling the disk.
 //!
-//! A compaction writes its output before it deletes its input. RocksDB's `SstFileManager` postpones a compaction whose
-//! input does not fit under a limit, and retries it every second.
+//! A compaction writes its output before it deletes its input. RocksDB's `SstFileManager` postpones a
+//! compaction whose input does not fit under a limit, and retries it every second.
 #![allow(unsafe_code)]
 
 use std::ptr::NonNull;
@@ -12,8 +12,8 @@ use rocksdb::{AsRawPtr, Env, Options};
 
 use crate::{Error, Result};
 
-/// Running compactions may together use the free space divided by this. The rest is for the writes that arrive
-/// meanwhile.
+/// Running compactions may together use the free space divided by this. The rest is for the writes that
+/// arrive meanwhile.
 const FREE_SPACE_DIVISOR: u64 = 3;
 /// Added to both the size limit and the space that compactions must leave below it. The limit then applies to
 /// compactions only: a flush that reached it would stop the engine.
@@ -40,8 +40,8 @@ impl CompactionSpace {
     /// Creates the limit for the database that will be opened with `options`.
     pub(super) fn install(options: &mut Options) -> Result<Self> {
         let env = Env::new().map_err(Error::from)?;
-        // SAFETY: `env` wraps the default environment, which lives as long as the process. The options take shared
-        // ownership of the manager.
+        // SAFETY: `env` wraps the default environment, which lives as long as the process. The options take
+        // shared ownership of the manager.
         unsafe {
             let manager = ffi::rocksdb_sst_file_manager_create(env.as_raw_ptr());
             let manager = NonNull::new(manager).expect("RocksDB aborts if it cannot allocate");

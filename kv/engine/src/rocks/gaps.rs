@@ -1,11 +1,11 @@
 //! Gaps: the key ranges whose data was lost to a damaged file.
 //!
-//! Invariant: no read of a snapshot crosses a gap. It fails with [`Error::Lost`] instead, so a lost key never reads as
-//! absent, and an older version never reappears. Writes and [`Engine::get`] ignore gaps, so that a damaged replica can
-//! go on applying its log.
+//! Invariant: no read of a snapshot crosses a gap. It fails with [`Error::Lost`] instead, so a lost key never
+//! reads as absent, and an older version never reappears. Writes and [`Engine::get`] ignore gaps, so that a
+//! damaged replica can go on applying its log.
 //!
-//! A gap ends when its range is deleted, as it is for a destroyed replica, a snapshot and a dropped table. The list is
-//! written in the same batch as the deletion.
+//! A gap ends when its range is deleted, as it is for a destroyed replica, a snapshot and a dropped table.
+//! The list is written in the same batch as the deletion.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

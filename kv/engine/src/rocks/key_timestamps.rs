@@ -1,11 +1,13 @@
-//! An in-memory upper bound on the timestamps of each key's write records, which saves a seek through every level.
+//! An in-memory upper bound on the timestamps of each key's write records, which saves a seek through every
+//! level.
 //!
-//! Keys are hashed to slots, and each slot holds the largest timestamp that a write batch has put for any of its keys.
-//! A collision can only raise a bound. Records that did not come through a batch of this process, because they were
-//! ingested or stored before the engine was opened, share [one bound](super::recent_versions).
+//! Keys are hashed to slots, and each slot holds the largest timestamp that a write batch has put for any of
+//! its keys. A collision can only raise a bound. Records that did not come through a batch of this process,
+//! because they were ingested or stored before the engine was opened, share
+//! [one bound](super::recent_versions).
 //!
-//! Invariant: a bound is raised before the record becomes visible. A caller that takes a snapshot and then asks for a
-//! bound therefore gets one that covers the snapshot.
+//! Invariant: a bound is raised before the record becomes visible. A caller that takes a snapshot and then
+//! asks for a bound therefore gets one that covers the snapshot.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +17,8 @@ use rutile_proto::ids::Timestamp;
 use super::TS_SIZE_BYTES;
 use crate::{EngineSnapshot, in_unit_tests};
 
-/// Number of slots. Bounds stop being useful to a transaction once about as many keys were written since its start.
+/// Number of slots. Bounds stop being useful to a transaction once about as many keys were written since its
+/// start.
 fn slots() -> usize {
     if in_unit_tests!() { 1 << 10 } else { 1 << 18 }
 }
@@ -45,8 +48,8 @@ impl KeyTimestamps {
 }
 
 impl EngineSnapshot {
-    /// Returns a timestamp that no write record of a data key exceeds, without reading. It is [`Timestamp::MAX`] if
-    /// none is known.
+    /// Returns a timestamp that no write record of a data key exceeds, without reading. It is
+    /// [`Timestamp::MAX`] if none is known.
     #[must_use]
     pub fn timestamp_bound(&self, key: &[u8]) -> Timestamp {
         // A read in a gap must fail.

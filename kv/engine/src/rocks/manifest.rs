@@ -1,10 +1,10 @@
 //! RocksDB's MANIFEST, which lists the live files, and the file `CURRENT`, which names it.
 //!
-//! RocksDB has no call that removes a live file without reading it. That takes one more record in the MANIFEST of a
-//! closed database, as `ldb unsafe_remove_sst_file` writes it.
+//! RocksDB has no call that removes a live file without reading it. That takes one more record in the
+//! MANIFEST of a closed database, as `ldb unsafe_remove_sst_file` writes it.
 //!
-//! The file consists of blocks of 32 KiB. A record is a masked CRC-32C of its type and payload (u32 LE), the length of
-//! the payload (u16 LE), the type, and the payload. A reader skips zeros at the end of a block.
+//! The file consists of blocks of 32 KiB. A record is a masked CRC-32C of its type and payload (u32 LE), the
+//! length of the payload (u16 LE), the type, and the payload. A reader skips zeros at the end of a block.
 //!
 //! Source: `db/log_format.h` and `db/version_edit.h` of RocksDB 11.
 #![allow(unsafe_code)]
@@ -113,7 +113,7 @@ pub(super) fn cut_torn_writes(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the names of the files in a directory. Those that are not valid UTF-8 are not RocksDB's.
+/// Returns the names of the files in a directory. Names that are not valid UTF-8 do not belong to RocksDB.
 pub(super) fn file_names(dir: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).map_err(|e| Error::io(dir, &e))? {
@@ -146,8 +146,8 @@ pub(super) fn repair_current(dir: &Path, key: Option<&DataKey>) -> Result<()> {
 }
 
 impl Engine {
-    /// Writes the MANIFEST and `CURRENT` again from memory, because damage to them would only show at the next start.
-    /// This flushes the memtables.
+    /// Writes the MANIFEST and `CURRENT` again from memory, because damage to them would only show at the
+    /// next start. This flushes the memtables.
     ///
     /// # Errors
     ///
@@ -167,8 +167,9 @@ impl Engine {
         let texts = [format!("{size_bytes}\0"), format!("{growth_percent}\0")];
         let values = texts.each_ref().map(|text| text.as_ptr().cast::<c_char>());
         let mut message: *mut c_char = std::ptr::null_mut();
-        // SAFETY: the database is open while `self` is borrowed. Both arrays point to two terminated strings that
-        // outlive the call. RocksDB leaves the message null, or sets it to a string that the caller must free.
+        // SAFETY: the database is open while `self` is borrowed. Both arrays point to two terminated strings
+        // that outlive the call. RocksDB leaves the message null, or sets it to a string that the caller must
+        // free.
         unsafe {
             let db = self.inner.db.as_raw_ptr();
             ffi::rocksdb_set_db_options(db, 2, keys.as_ptr(), values.as_ptr(), &raw mut message);

@@ -49,13 +49,14 @@ pub const TS_SIZE_BYTES: usize = 8;
 /// Bloom filter bits per key, for about 1% false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
-/// The number of memtables of a column family. RocksDB delays writes once all but one are waiting to be flushed.
+/// The number of memtables of a column family. RocksDB delays writes once all but one are waiting to be
+/// flushed.
 const MEMTABLES_MAX: i32 = 4;
 /// The number of level 0 files, and the compaction debt, at which RocksDB delays writes.
 const LEVEL_0_FILES_SLOWDOWN: i32 = 20;
 const PENDING_COMPACTION_BYTES_SLOWDOWN: usize = 64 << 30;
-/// The highest adaptive write rate for each background job, in bytes per second. RocksDB chooses between a twentieth of
-/// it and all of it.
+/// The highest adaptive write rate for each background job, in bytes per second. RocksDB chooses between a
+/// twentieth of it and all of it.
 const ADAPTIVE_RATE_PER_JOB_MAX: i64 = 512 << 20;
 /// Interval at which the rate limiter grants writes.
 const RATE_REFILL_PERIOD_US: i64 = 10_000;
@@ -203,7 +204,8 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Simulates a slow disk: the reads that were detected to miss the block cache wait until the guard is dropped.
+    /// Simulates a slow disk: the reads that were detected to miss the block cache wait until the guard is
+    /// dropped.
     pub fn stall_disk_reads(&self) -> parking_lot::MutexGuard<'_, ()> {
         self.inner.disk_gate.lock()
     }
@@ -235,8 +237,8 @@ impl Engine {
         self.inner.poison(error);
     }
 
-    /// Returns whether a failure keeps the store from applying entries. After one that has only affected reads, the
-    /// store can go on until it has handed over its work, and can stop cleanly.
+    /// Returns whether a failure keeps the store from applying entries. After one that has only affected
+    /// reads, the store can go on until it has handed over its work, and can stop cleanly.
     #[must_use]
     pub fn is_halted(&self) -> bool {
         self.inner.is_halted.load(Ordering::SeqCst)
@@ -317,7 +319,7 @@ impl Engine {
         self.inner.db.flush_cfs_opt(&handles, &options).map_err(|e| self.inner.halt(e))
     }
 
-    /// Like [`Engine::flush`], but all callers that arrive during one flush share the next one.
+    /// Like [`Engine::flush`], but all callers that arrive during one flush share the next flush.
     ///
     /// # Errors
     ///
@@ -373,20 +375,21 @@ impl Engine {
         self.property_sum(rocksdb::properties::TOTAL_SST_FILES_SIZE)
     }
 
-    /// Returns the size of the memtables that have not been flushed, which bounds the size of their SST files.
+    /// Returns the size of the memtables that have not been flushed, which bounds the size of their SST
+    /// files.
     #[must_use]
     pub fn memtable_bytes(&self) -> u64 {
         self.property_sum(rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES)
     }
 
-    /// Postpones the compactions that could fill a disk with `free_bytes` of free space. The limit applies until the
-    /// next call.
+    /// Postpones the compactions that could fill a disk with `free_bytes` of free space. The limit applies
+    /// until the next call.
     pub fn limit_compactions(&self, free_bytes: u64) {
         self.inner.compaction_space.set_free_bytes(free_bytes);
     }
 
-    /// Returns how close RocksDB is to delaying writes, from 0 (flushes and compactions keep up) to 1. Above 1, it
-    /// is on its way to stopping them.
+    /// Returns how close RocksDB is to delaying writes, from 0 (flushes and compactions keep up) to 1. Above
+    /// 1, it is on its way to stopping them.
     #[must_use]
     pub fn write_pressure(&self) -> f64 {
         use rocksdb::properties::{
@@ -582,8 +585,8 @@ fn db_options(config: &EngineConfig) -> Options {
     options
 }
 
-/// Returns the options for SST files written outside the engine. They get the compression of the bottom level, where
-/// most of them are ingested.
+/// Returns the options for SST files written outside the engine. They get the compression of the bottom
+/// level, where most of them are ingested.
 pub(super) fn sst_options(cf: Cf, key: Option<&DataKey>) -> Options {
     let mut options = table_options(cf, None);
     encryption::configure(&mut options, key);
@@ -601,7 +604,7 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
         options.set_compaction_filter_factory(gc_filter.clone());
     }
     if cf == Cf::Lock {
-        // Most lookups are for keys that have no lock, and the memtable is full of released ones.
+        // Most lookups are for keys that have no lock, and the memtable is full of released locks.
         options.set_memtable_prefix_bloom_ratio(0.02);
         options.set_memtable_whole_key_filtering(true);
     }
@@ -617,8 +620,8 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
     options.set_target_file_size_base(16 << 20);
     // RocksDB counts from the first level in use, so the files of the bottom level grow with the data.
     options.set_target_file_size_multiplier(2);
-    // A file of level 0 spans most keys, so each compaction of that level rewrites all of the next. That one is therefore
-    // not much larger than level 0, whose four files are compressed.
+    // A file of level 0 spans most keys, so each compaction of that level rewrites all of the next. That one
+    // is therefore not much larger than level 0, whose four files are compressed.
     options.set_max_bytes_for_level_base((2 * memtable_bytes).max(32 << 20));
     options.set_level_zero_file_num_compaction_trigger(4);
     options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_SLOWDOWN);

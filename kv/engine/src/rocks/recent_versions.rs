@@ -1,11 +1,13 @@
 //! Scans of the write column family that skip SST files by commit timestamp.
 //!
-//! RocksDB's C API can filter files by their properties, but cannot collect custom ones. A file's newest commit
-//! timestamp is therefore bounded by its number: a flush or compaction fixes its input before it numbers its output, so
-//! all files up to a live one hold only versions that were written before that file was listed. The store periodically
-//! pairs the largest live file number with a fresh timestamp, and keeps these bounds across restarts.
+//! RocksDB's C API can filter files by their properties, but cannot collect custom ones. A file's newest
+//! commit timestamp is therefore bounded by its number: a flush or compaction fixes its input before it
+//! numbers its output, so all files up to a live one hold only versions that were written before that file
+//! was listed. The store periodically pairs the largest live file number with a fresh timestamp, and keeps
+//! these bounds across restarts.
 //!
-//! Ingested files do not record their number. They are skipped only if nothing was ingested since a bound was taken.
+//! Ingested files do not record their number. They are skipped only if nothing was ingested since a bound was
+//! taken.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_char, c_void};
@@ -22,7 +24,7 @@ use crate::{Cf, Engine, EngineSnapshot, Error, Result};
 
 /// Key of the bounds in the raft column family, next to the store's identity.
 const BOUNDS_KEY: &[u8] = &[0x00, 0x03];
-/// Number of bounds at which the older ones are thinned out.
+/// Number of bounds at which the older bounds are thinned out.
 const BOUNDS_MAX: usize = 256;
 /// The column family ID in a file that was written outside the engine.
 const EXTERNAL_FAMILY_ID: u64 = i32::MAX as u64;
@@ -32,8 +34,8 @@ const NO_BOUND: u64 = u64::MAX;
 /// Bounds on the timestamps in ingested files.
 pub(super) struct IngestedFiles {
     state: Mutex<IngestState>,
-    /// No ingested file holds a later version, and none existed when the engine was opened. It changes only while
-    /// `state` is locked, but is read without that, for every key that is written.
+    /// No ingested file holds a later version, and none existed when the engine was opened. It changes only
+    /// while `state` is locked, but is read without that, for every key that is written.
     bound: AtomicU64,
 }
 
@@ -50,7 +52,8 @@ struct IngestState {
 }
 
 impl IngestedFiles {
-    /// Returns a bound on the versions that were ingested or stored before the engine was opened, if one is known.
+    /// Returns a bound on the versions that were ingested or stored before the engine was opened, if one is
+    /// known.
     pub(super) fn bound(&self) -> Option<Timestamp> {
         let bound = self.bound.load(Ordering::SeqCst);
         (bound != NO_BOUND).then_some(Timestamp(bound))
@@ -155,12 +158,14 @@ unsafe extern "C" fn must_read(state: *mut c_void, file: *const ffi::rocksdb_tab
 }
 
 impl EngineSnapshot {
-    /// Passes the keys of the write records in `[lower, upper)` to `visit`, in order, until it returns false. Records
-    /// at or before `since` may be left out. It reads the engine's current state, which is newer than this snapshot.
+    /// Passes the keys of the write records in `[lower, upper)` to `visit`, in order, until it returns false.
+    /// Records at or before `since` may be left out. It reads the engine's current state, which is newer than
+    /// this snapshot.
     ///
     /// # Errors
     ///
-    /// Fails on corruption or an I/O error, which also marks the engine as failed, and if the range has a gap.
+    /// Fails on corruption or an I/O error, which also marks the engine as failed, and if the range has a
+    /// gap.
     pub fn visit_recent_versions(
         &self,
         (lower, upper): (&[u8], &[u8]),
@@ -179,8 +184,9 @@ impl EngineSnapshot {
             largest_number: old_files.map(|[number, _]| number).max().unwrap_or(0),
             ingested: inner.ingested.bound().is_some_and(|ts| ts <= since),
         };
-        // SAFETY: the database, `upper` and `skipped` outlive the options and the iterator, which are destroyed in this
-        // block. `skipped` is only read. A key is lent out only while the iterator is valid and does not move.
+        // SAFETY: the database, `upper` and `skipped` outlive the options and the iterator, which are
+        // destroyed in this block. `skipped` is only read. A key is lent out only while the iterator is valid
+        // and does not move.
         let failure = unsafe {
             let options = ffi::rocksdb_readoptions_create();
             ffi::rocksdb_readoptions_set_total_order_seek(options, 1);

@@ -1,12 +1,12 @@
 //! Compaction of deleted data on a full disk.
 //!
-//! A deletion only adds tombstones, and the space returns when a compaction drops the data beneath them. On a full disk
-//! none would run: refused writes cause no flush, and the input does not fit under the
-//! [limit](super::compaction_space), although the output is small. The engine therefore remembers where data was
-//! deleted, and can compact such a range while it watches the free space.
+//! A deletion only adds tombstones, and the space returns when a compaction drops the data beneath them. On a
+//! full disk none would run: refused writes cause no flush, and the input does not fit under the
+//! [limit](super::compaction_space), although the output is small. The engine therefore remembers where data
+//! was deleted, and can compact such a range while it watches the free space.
 //!
-//! Invariant: a compaction starts either within the limit on its input, or under that watch. RocksDB can only cancel
-//! manual compactions, so automatic ones are turned off while the limit is lifted.
+//! Invariant: a compaction starts either within the limit on its input, or under that watch. RocksDB can only
+//! cancel manual compactions, so automatic compactions are turned off while the limit is lifted.
 #![allow(unsafe_code)]
 
 use std::collections::VecDeque;
@@ -19,7 +19,7 @@ use rocksdb::AsRawPtr;
 
 use crate::{Cf, Engine, Result};
 
-/// Maximum number of ranges that are remembered. Ordinary compactions have probably reached the older ones.
+/// Maximum number of ranges that are remembered. Ordinary compactions have probably reached any older ranges.
 const RANGES_MAX: usize = 1024;
 /// Interval at which a compaction is checked for whether it may continue.
 const WATCH_INTERVAL: Duration = Duration::from_millis(5);
@@ -45,7 +45,8 @@ impl DeletedRanges {
 }
 
 impl Engine {
-    /// Removes and returns the range with the most recent deletions, among those for which `is_wanted` holds.
+    /// Removes and returns the range with the most recent deletions, among the ranges for which `is_wanted`
+    /// holds.
     pub fn take_deleted(&self, is_wanted: impl Fn(&DataRange) -> bool) -> Option<DataRange> {
         let mut ranges = self.inner.deleted.0.lock();
         let position = ranges.iter().rposition(is_wanted)?;
@@ -60,8 +61,8 @@ impl Engine {
         }
     }
 
-    /// Flushes, and compacts a range whatever the size of its files, for as long as `may_continue` holds. Returns
-    /// whether it finished. Only one call may run at a time.
+    /// Flushes, and compacts a range whatever the size of its files, for as long as `may_continue` holds.
+    /// Returns whether it finished. Only one call may run at a time.
     ///
     /// # Errors
     ///
@@ -105,7 +106,7 @@ impl Engine {
             // SAFETY: the database is open while `self` is borrowed, and the function locks its mutex.
             unsafe { ffi::rocksdb_disable_manual_compaction(inner.db.as_raw_ptr()) };
             let _ = compaction.join();
-            // SAFETY: as above. RocksDB counts these calls, and this one undoes the previous one.
+            // SAFETY: as above. RocksDB counts these calls, and this call undoes the previous call.
             unsafe { ffi::rocksdb_enable_manual_compaction(inner.db.as_raw_ptr()) };
             false
         });

@@ -1,9 +1,9 @@
 //! Salvage of a closed RocksDB that has damaged SST files.
 //!
-//! Removing such a file would lose its readable blocks, and uncover the older versions and deleted keys beneath it. So
-//! the salvage makes a copy of hard links without the file, and then makes the copy equal to the original in the
-//! file's key range. It reads each piece of that range from both ends, and what lies between the two errors becomes a
-//! [gap](super::gaps).
+//! Removing such a file would lose its readable blocks, and uncover the older versions and deleted keys
+//! beneath it. So the salvage makes a copy of hard links without the file, and then makes the copy equal to
+//! the original in the file's key range. It reads each piece of that range from both ends, and what lies
+//! between the two errors becomes a [gap](super::gaps).
 //!
 //! Invariant: each key of the copy has its latest value, or lies in a gap. The original's data never changes.
 
@@ -33,16 +33,19 @@ pub enum Salvaged {
     Intact,
     /// The copy has all that can be read.
     Copied(Engine),
-    /// The list of files or a part of the regions' metadata is lost, so the data is unusable. There is no copy.
+    /// The list of files or a part of the regions' metadata is lost, so the data is unusable. There is no
+    /// copy.
     MetadataLost,
 }
 
-/// Copies what can be read of the database in `source` to `target`, which is replaced. The files with the numbers
-/// `suspects` are left out even if they read well. Others are searched for damage as [`Engine::verify`] does.
+/// Copies what can be read of the database in `source` to `target`, which is replaced. The files with the
+/// numbers `suspects` are left out even if they read well. Others are searched for damage as
+/// [`Engine::verify`] does.
 ///
 /// # Errors
 ///
-/// Fails if too many files are damaged, a corruption cannot be attributed to a file, or the copy cannot be written.
+/// Fails if too many files are damaged, a corruption cannot be attributed to a file, or the copy cannot be
+/// written.
 pub fn salvage(
     (source, target): (&Path, &Path),
     config: &EngineConfig,
@@ -120,7 +123,8 @@ impl Direction {
 }
 
 impl Source {
-    /// Returns the live files that an error reports as damaged, other than the known ones.
+    /// Returns the live files that an error reports as damaged, other than the files that are already known
+    /// to be damaged.
     fn other_files_in(&self, error: &Error) -> Vec<u64> {
         let mut named = damaged_files_in(error, &self.files);
         named.retain(|file| !self.bad.contains(file));
@@ -179,8 +183,8 @@ impl Source {
         open_lenient(dir, key, Access::Write)
     }
 
-    /// Makes `target` equal to this database wherever a bad file of a column family has keys, and adds the ranges that
-    /// cannot be read to `gaps`.
+    /// Makes `target` equal to this database wherever a bad file of a column family has keys, and adds the
+    /// ranges that cannot be read to `gaps`.
     fn copy_family(&self, target: &DB, cf: Cf, gaps: &mut Vec<DataGap>) -> Result<()> {
         let is_bad =
             |file: &&LiveFile| file.column_family_name == cf.name() && self.bad.contains(&number(file));
@@ -204,8 +208,8 @@ impl Source {
         Ok(())
     }
 
-    /// Makes `target` equal to this database from one end of a range up to the first damage, and shrinks the range to
-    /// the part that is left.
+    /// Makes `target` equal to this database from one end of a range up to the first damage, and shrinks the
+    /// range to the part that is left.
     fn copy_until_error(&self, target: &DB, unread: &mut DataGap, direction: Direction) -> Result<()> {
         let cf = unread.cf;
         let handle = family(target, unread.cf);
@@ -330,8 +334,8 @@ mod tests {
         EngineConfig { background_jobs: 0, ..EngineConfig::default() }
     }
 
-    /// Writes three files, of which the second overwrites and deletes keys of the first. Returns that file, and the
-    /// first byte of each key's value.
+    /// Writes three files, of which the second overwrites and deletes keys of the first. Returns that file,
+    /// and the first byte of each key's value.
     fn write_files(dir: &Path, config: &EngineConfig, cf: Cf) -> (PathBuf, BTreeMap<u32, u8>) {
         let engine = Engine::open(dir, config).unwrap();
         let mut expected = BTreeMap::new();
@@ -368,7 +372,8 @@ mod tests {
         fs::write(path, data).unwrap();
     }
 
-    /// Damages the second file, salvages the database, checks the result, and returns the number of lost keys.
+    /// Damages the second file, salvages the database, checks the result, and returns the number of lost
+    /// keys.
     fn lost_keys(is_suspected: bool, damage: impl Fn(&Path)) -> usize {
         lost_keys_with(&config(), is_suspected, damage)
     }

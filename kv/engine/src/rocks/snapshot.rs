@@ -1,11 +1,11 @@
 //! RocksDB snapshots and iterators that own their database handle, so that they can move between threads and
 //! tasks.
 //!
-//! RocksDB takes its database-wide mutex to create a snapshot and to release it. A snapshot is only a sequence number,
-//! so readers share one for as long as it is in use and nothing has been written since.
+//! RocksDB takes its database-wide mutex to create a snapshot and to release it. A snapshot is only a
+//! sequence number, so readers share one for as long as it is in use and nothing has been written since.
 //!
-//! Every read fails on corruption or an I/O error, which also marks the engine as failed. A read that touches a
-//! [gap](super::gaps) fails without that.
+//! Every read fails on corruption or an I/O error, which also marks the engine as failed. A read that touches
+//! a [gap](super::gaps) fails without that.
 #![allow(clippy::missing_errors_doc)]
 #![allow(unsafe_code)]
 
@@ -57,7 +57,8 @@ pub enum FirstKey {
 pub(super) struct LatestSnapshot(RwLock<Weak<RawSnapshot>>);
 
 impl LatestSnapshot {
-    /// Returns a snapshot with all writes that have completed. A thread that finds the lock busy does not wait for it.
+    /// Returns a snapshot with all writes that have completed. A thread that finds the lock busy does not
+    /// wait for it.
     fn share_or_take(&self, db: &'static DB) -> Arc<RawSnapshot> {
         let latest = self.0.try_read().and_then(|latest| latest.upgrade());
         if let Some(current) = latest.filter(|latest| latest.sequence_number() == db.latest_sequence_number())
@@ -87,7 +88,8 @@ impl EngineSnapshot {
         // This comes first, because a gap ends only after its range has been deleted.
         let gaps = inner.gaps.current();
         // SAFETY: `inner` keeps the `DB` alive at a stable heap address for as long as this struct lives, the
-        // snapshot is dropped before `inner`, and the extended borrow is used only through structs of this type.
+        // snapshot is dropped before `inner`, and the extended borrow is used only through structs of this
+        // type.
         let db: &'static DB = unsafe { &*std::ptr::from_ref::<DB>(&inner.db) };
         let snapshot = inner.latest_snapshot.share_or_take(db);
         Self { snapshot, inner, gaps }
@@ -115,7 +117,8 @@ impl EngineSnapshot {
         Ok(value.map(|v| Bytes::copy_from_slice(&v)))
     }
 
-    /// Returns the first key in `[lower, upper)`, unless about `tombstones_max` or more deleted entries precede it.
+    /// Returns the first key in `[lower, upper)`, unless about `tombstones_max` or more deleted entries
+    /// precede it.
     pub fn first_key(&self, cf: Cf, lower: &[u8], upper: Vec<u8>, tombstones_max: u64) -> Result<FirstKey> {
         if self.gap_in(cf, lower, &upper).is_some() {
             return Ok(FirstKey::Unknown);
@@ -145,8 +148,8 @@ impl EngineSnapshot {
         }
     }
 
-    /// Estimates the size of the versions and values in `[start, end)`, in the engine's current files and memtables. It
-    /// is exact to about a block of each file.
+    /// Estimates the size of the versions and values in `[start, end)`, in the engine's current files and
+    /// memtables. It is exact to about a block of each file.
     pub fn approximate_bytes(&self, start: &[u8], end: &[u8]) -> u64 {
         if start >= end {
             return 0;
@@ -161,8 +164,8 @@ impl EngineSnapshot {
         let size_of_family = |cf: Cf| {
             let mut size = 0_u64;
             let mut message = std::ptr::null_mut::<c_char>();
-            // SAFETY: the database and both keys outlive the call, which reads one range and writes one size. An error
-            // message is allocated by RocksDB, and freeing a null pointer does nothing.
+            // SAFETY: the database and both keys outlive the call, which reads one range and writes one size.
+            // An error message is allocated by RocksDB, and freeing a null pointer does nothing.
             unsafe {
                 ffi::rocksdb_approximate_sizes_cf_with_flags(
                     self.inner.db.as_raw_ptr(),
@@ -211,7 +214,8 @@ impl EngineSnapshot {
     }
 }
 
-/// Returns the options of a read. One that `is_cache_only` fails as incomplete instead of reading from the disk.
+/// Returns the options of a read. One that `is_cache_only` fails as incomplete instead of reading from the
+/// disk.
 fn read_options(is_cache_only: bool) -> ReadOptions {
     let mut options = ReadOptions::default();
     if is_cache_only {
@@ -337,8 +341,8 @@ impl EngineIterator {
         Ok(self.load_current() || self.recover(&repeat)?)
     }
 
-    /// Handles a move that found no key. After a cache miss, `repeat` makes the move again on a new iterator, given the
-    /// key before the last step. Returns whether the cursor is on a key.
+    /// Handles a move that found no key. After a cache miss, `repeat` makes the move again on a new iterator,
+    /// given the key before the last step. Returns whether the cursor is on a key.
     fn recover(&mut self, repeat: &dyn Fn(&mut RawIterator, &[u8])) -> Result<bool> {
         let Err(error) = self.raw.status() else { return Ok(false) };
         let Some(cache_only) = self.cache_only.take().filter(|_| error.kind() == ErrorKind::Incomplete)

@@ -45,7 +45,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns whether the memtables hold a value in `[start, end)`. Ingesting a file with that range would flush them.
+    /// Returns whether the memtables hold a value in `[start, end)`. Ingesting a file with that range would
+    /// flush them.
     ///
     /// # Errors
     ///
@@ -61,7 +62,8 @@ impl Engine {
         Ok(iter.valid())
     }
 
-    /// Flushes, and hard-links into `dir` the SST files that overlap a range of data keys or hold region states.
+    /// Flushes, and hard-links into `dir` the SST files that overlap a range of data keys or hold region
+    /// states.
     ///
     /// # Errors
     ///

@@ -1,8 +1,8 @@
 //! Verification of the SST files of a running engine.
 //!
-//! The engine's block cache would hide damage on the disk, so a second, read-only instance of RocksDB reads the files.
-//! Compactions delete files beneath that instance. An error therefore counts as damage only if it names a file that is
-//! still live, and a new instance gives it again.
+//! The engine's block cache would hide damage on the disk, so a second, read-only instance of RocksDB reads
+//! the files. Compactions delete files beneath that instance. An error therefore counts as damage only if it
+//! names a file that is still live, and a new instance gives it again.
 
 use std::time::{Duration, Instant};
 
@@ -18,20 +18,21 @@ const INSTANCE_AGE_MAX: Duration = Duration::from_secs(60);
 const ATTEMPTS_MAX: usize = 20;
 const STEP_BYTES: u64 = 1 << 20;
 
-/// Called by a verification with the number of bytes that it has just read. It may wait, and returns whether to go on.
+/// Called by a verification with the number of bytes that it has just read. It may wait, and returns whether
+/// to go on.
 pub type Pace<'a> = &'a mut dyn FnMut(u64) -> bool;
 
 /// A read-only instance, and the time at which it was opened.
 type Instance = (DB, Instant);
 
 impl Engine {
-    /// Reads all data from the SST files, and returns whether `pace` has let it finish. It begins at a random key, so
-    /// that a store which restarts often still has all its files verified.
+    /// Reads all data from the SST files, and returns whether `pace` has let it finish. It begins at a random
+    /// key, so that a store which restarts often still has all its files verified.
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::Corruption`] if a file is damaged, and with another error if the files cannot be verified.
-    /// Neither marks the engine as failed.
+    /// Fails with [`Error::Corruption`] if a file is damaged, and with another error if the files cannot be
+    /// verified. Neither marks the engine as failed.
     pub fn verify_files(&self, pace: Pace<'_>) -> Result<bool> {
         let files = self.inner.db.live_files()?;
         let mut ranges = Vec::new();

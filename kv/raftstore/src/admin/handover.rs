@@ -1,5 +1,5 @@
-//! Planned leader transfers and merges, which hand the leader's in-memory state over to the next leader of its
-//! keys.
+//! Planned leader transfers and merges, which hand the leader's in-memory state over to the next leader of
+//! its keys.
 //!
 //! 1. An observer freezes its state and serializes it ([`Handover`]).
 //! 2. The leader replicates it as a log entry, which every peer keeps in memory.
@@ -7,9 +7,10 @@
 //! 4. The peer that leads the next term in the log, or the merge target, receives the state as
 //!    [`RegionEvent::Inherited`](crate::RegionEvent::Inherited).
 //!
-//! Invariant: the state stays frozen for as long as its entry is in effect, so an inherited state is never stale.
-//! An entry stops being in effect at a later term, a new epoch version other than that of `PrepareMerge`, or
-//! an empty handover entry. If step 3 fails, the leader therefore replicates one before it lets the state change.
+//! Invariant: the state stays frozen for as long as its entry is in effect, so an inherited state is never
+//! stale. An entry stops being in effect at a later term, a new epoch version that does not come from
+//! `PrepareMerge`, or an empty handover entry. If step 3 fails, the leader therefore replicates an empty
+//! handover entry before it lets the state change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +29,8 @@ use crate::{command, region_error};
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
-/// Returns a region that this store leads, and the voter that should lead it next. Successive values of `attempt` rotate
-/// through equally good ones.
+/// Returns a region that this store leads, and the voter that should lead it next. Successive values of
+/// `attempt` rotate through equally good voters.
 pub(crate) fn successor(
     ctx: &StoreContext,
     handle: &RegionHandle,
@@ -52,8 +53,8 @@ pub(crate) fn successor(
     Some((Arc::clone(&delegate.region), peers[index]))
 }
 
-/// Transfers the leadership of `region` to `peer`, provided that it answers and has caught up. The task ends when this
-/// store has stepped down or the transfer has failed.
+/// Transfers the leadership of `region` to `peer`, provided that it answers and has caught up. The task ends
+/// when this store has stepped down or the transfer has failed.
 pub(crate) fn spawn_transfer(
     ctx: Arc<StoreContext>,
     region: Arc<metapb::Region>,
@@ -131,8 +132,9 @@ async fn begin(ctx: &StoreContext, region: &metapb::Region) -> RegionResult<Opti
     }
 }
 
-/// Waits until the state cannot be inherited any more, or belongs to another leader, and then unfreezes it. Raft
-/// drops proposals during a transfer, so an entry that is applied also shows that the transfer has failed.
+/// Waits until the state cannot be inherited any more, or belongs to another leader, and then unfreezes it.
+/// Raft drops proposals during a transfer, so an entry that is applied also shows that the transfer has
+/// failed.
 async fn end(ctx: &StoreContext, region: &metapb::Region, handover: Handover) {
     let is_unchanged = || {
         let current = ctx.registry.get(region.id()).map(|handle| handle.delegate());

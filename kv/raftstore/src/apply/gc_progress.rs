@@ -1,7 +1,8 @@
-//! Keeps each replica's copy of its region's [`GcProgress`], and counts the write records since the last sweep began.
+//! Keeps each replica's copy of its region's [`GcProgress`], and counts the write records since the last
+//! sweep began.
 //!
-//! Invariant: the stored count is zero only if no write record was added since then. Otherwise it may lack a fifth, so
-//! that few writes have to store it. A replica without a record knows nothing, and counts nothing.
+//! Invariant: the stored count is zero only if no write record was added since then. Otherwise it may lack a
+//! fifth, so that few writes have to store it. A replica without a record knows nothing, and counts nothing.
 
 use std::sync::atomic::Ordering;
 

@@ -14,8 +14,9 @@ impl ApplyDelegate {
 }
 
 impl Applier {
-    /// Passes the handover to the observers if this peer leads `term`, whose first entry is about to be applied.
-    /// No leader has served a request since the handover, because that requires an entry of its own term.
+    /// Passes the handover to the observers if this peer leads `term`, whose first entry is about to be
+    /// applied. No leader has served a request since the handover, because that requires an entry of its own
+    /// term.
     pub(super) fn on_new_term(&self, delegate: &ApplyDelegate, term: u64) {
         let state = {
             let mut handover = delegate.handle.handover.lock();

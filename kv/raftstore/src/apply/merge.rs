@@ -27,8 +27,8 @@ fn into_admin(callback: Option<Callback>) -> Option<AdminCallback> {
 }
 
 impl ApplyDelegate {
-    /// Called before an entry changes the region's data or range. The target takes a source as it is at its prepare, and no
-    /// entry but the rollback is proposed at the epoch version that the prepare creates.
+    /// Called before an entry changes the region's data or range. The target takes a source as it is at its
+    /// prepare, and no entry but the rollback is proposed at the epoch version that the prepare creates.
     pub(super) fn assert_not_merging(&self) {
         assert!(!self.merging, "region {} changes after its merge was prepared", self.region.id());
     }
@@ -217,7 +217,8 @@ fn target_matches(delegate: &ApplyDelegate, commit: &CommitMergeCommand) -> bool
     (epoch.conf_ver, epoch.version) == (commit.conf_ver, commit.version) && !delegate.merging
 }
 
-/// Returns whether two regions have their peers on the same stores and in the same roles, as a merge requires.
+/// Returns whether two regions have their peers on the same stores and in the same roles, as a merge
+/// requires.
 pub(crate) fn have_same_stores(first: &metapb::Region, second: &metapb::Region) -> bool {
     let stores = |region: &metapb::Region| {
         let mut stores: Vec<_> = region.peers.iter().map(|peer| (peer.store_id(), peer.role)).collect();

@@ -51,8 +51,8 @@ struct ApplyDelegate {
     handle: Arc<RegionHandle>,
     applied_index: u64,
     applied_term: u64,
-    /// The entries up to this index may be replayed after a crash. Ingested files are durable before the apply state, so the
-    /// engine may already hold those of later entries.
+    /// The entries up to this index may be replayed after a crash. Ingested files are durable before the
+    /// apply state, so the engine may already hold the files of later entries.
     replay_end: u64,
     bytes: u64,
     keys: u64,
@@ -241,7 +241,8 @@ impl Applier {
             return;
         };
         if let Some(paused_tasks) = &mut delegate.paused_tasks {
-            // Release the backlog, because the region that this one waits for must be able to make progress.
+            // Release the backlog, because the region that the paused region waits for must be able to make
+            // progress.
             task.backlog_guard = None;
             paused_tasks.push_back(task);
             self.delegates.insert(delegate.region.id(), delegate);

@@ -190,8 +190,8 @@ fn region_and_leader(response: pdpb::GetRegionResponse) -> Option<(metapb::Regio
     response.region.map(|region| (region, leader))
 }
 
-/// Calls a unary method of the leader, and returns an error in the response's header from the enclosing function. The
-/// fields of the request are evaluated for each attempt.
+/// Calls a unary method of the leader, and returns an error in the response's header from the enclosing
+/// function. The fields of the request are evaluated for each attempt.
 macro_rules! call {
     ($client:ident, $method:ident, $request:ident { $($field:ident $(: $value:expr)?),* }) => {{
         let mut response = $client

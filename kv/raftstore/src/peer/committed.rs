@@ -1,4 +1,5 @@
-//! The committed entries of a peer that its apply thread has not received yet, and the rule for delaying them.
+//! The committed entries of a peer that its apply thread has not received yet, and the rule for delaying
+//! them.
 
 use std::time::{Duration, Instant};
 
@@ -62,7 +63,8 @@ impl Peer {
             && self.snapshot_in_progress().is_none()
     }
 
-    /// Moves the committed entries to the end of `tasks`, which the caller must send before anything else happens to the peer.
+    /// Moves the committed entries to the end of `tasks`, which the caller must send before anything else
+    /// happens to the peer.
     pub(crate) fn take_committed(&mut self, tasks: &mut Vec<ApplyTask>) {
         let queued_at = Instant::now();
         tasks.extend(self.committed.tasks.drain(..).map(|task| ApplyTask { queued_at, ..task }));

@@ -35,8 +35,9 @@ impl PendingRemoval {
 }
 
 impl Peer {
-    /// Removes a voter once a majority of the remaining ones have answered. Otherwise the voter could help to commit a
-    /// change that leaves the region without a quorum. The request is dropped after an election timeout.
+    /// Removes a voter once a majority of the remaining voters have answered. Otherwise the voter could help
+    /// to commit a change that leaves the region without a quorum. The request is dropped after an election
+    /// timeout.
     pub(crate) fn remove_voter(
         &mut self,
         ctx: &StoreContext,
@@ -136,7 +137,8 @@ impl Peer {
         if epoch.is_some() && epoch != self.region.region_epoch {
             return Err(region_error::epoch_not_match(self.region.id(), vec![(*self.region).clone()]));
         }
-        // PD may not have heard of this damage yet, and the other peer may have the last copy of the lost keys.
+        // PD may not have heard of this damage yet, and the other peer may have the last copy of the lost
+        // keys.
         let (start, end) = data_range(&self.region);
         if changes.iter().any(|(kind, _)| *kind == ConfChangeType::RemoveNode)
             && ctx.engine.has_gap(&start, &end)
@@ -150,7 +152,7 @@ impl Peer {
             return Err(region_error::other("a membership change is in progress"));
         }
         // A peer cannot campaign with an unapplied configuration change, so a majority must be able to apply
-        // this one.
+        // this change.
         let voters = || self.region.peers.iter().filter(|p| p.role() != PeerRole::Learner);
         if !changes.is_empty()
             && 2 * voters().filter(|p| self.may_need_snapshot(p)).count() >= voters().count()

@@ -1,6 +1,6 @@
 //! Replica consistency check. All peers compute a checksum at one entry, and a later entry carries the
-//! leader's. A mismatch is reported once the next round has confirmed it. It is never repaired, because it is unknown
-//! which replica is correct.
+//! leader's. A mismatch is reported once the next round has confirmed it. It is never repaired, because it is
+//! unknown which replica is correct.
 
 use rutile_kv_engine::in_unit_tests;
 use rutile_proto::ids::Timestamp;
@@ -19,13 +19,14 @@ struct Checksum {
 #[derive(Debug, PartialEq, Eq)]
 enum Comparison {
     Equal,
-    /// The difference may be temporary. For example, a snapshot lacks what its sender has destroyed or compacted.
+    /// The difference may be temporary. For example, a snapshot lacks what its sender has destroyed or
+    /// compacted.
     FirstMismatch,
     /// The previous comparison has found a difference too.
     ConfirmedMismatch,
 }
 
-/// Holds the local or the leader's checksum until the other one arrives.
+/// Holds the local or the leader's checksum until the other checksum arrives.
 #[derive(Default)]
 pub(super) struct Checksums {
     local: Option<Checksum>,

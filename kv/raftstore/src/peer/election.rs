@@ -1,9 +1,9 @@
 //! The election timer, and its relation to the [leader lease](crate::lease).
 //!
-//! A follower pledges to its leader, and then neither votes nor campaigns. To end the pledge, it withdraws its store's
-//! support and waits until the last renewal has expired. It does so after an election timeout of silence, because a
-//! leader may merely be busy, or sooner if the connection has failed. A leader's store that has failed renews nothing, so
-//! the two waits overlap.
+//! A follower pledges to its leader, and then neither votes nor campaigns. To end the pledge, it withdraws
+//! its store's support and waits until the last renewal has expired. It does so after an election timeout of
+//! silence, because a leader may merely be busy, or sooner if the connection has failed. A leader's store
+//! that has failed renews nothing, so the two waits overlap.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::context::StoreContext;
 use crate::lease::{LEASE_MAX, Pledge, lease_duration};
 use crate::storage::peer_storage::INIT_LOG_TERM;
 
-/// Number of early campaigns after the loss of a leader. Only pre-votes are repeated, which do not disrupt a leader.
+/// Number of early campaigns after the loss of a leader. Only pre-votes are repeated, which do not disrupt a
+/// leader.
 const EARLY_CAMPAIGNS_MAX: u8 = 5;
 
 /// A follower's state for detecting the loss of its leader.
@@ -45,8 +46,9 @@ impl Peer {
         self.vote_suppression_ticks = ticks_to_outlast(LEASE_MAX, &ctx.config).max(ctx.config.election_ticks);
     }
 
-    /// Suppresses voting if a peer that has just been created finds a term in its log, as it does when a split is replayed
-    /// after a restart. Returns whether it does, in which case the region may have a leader.
+    /// Suppresses voting if a peer that has just been created finds a term in its log, as it does when a
+    /// split is replayed after a restart. Returns whether it does, in which case the region may have a
+    /// leader.
     pub(crate) fn suppress_votes_if_recreated(&mut self, ctx: &StoreContext) -> bool {
         let is_recreated = self.term() > INIT_LOG_TERM;
         if is_recreated {

@@ -6,9 +6,9 @@
 //! follower also wakes when its leader's store is unreachable. The leader keeps its lease, so a read
 //! that uses the lease wakes nothing.
 //!
-//! Invariant: no follower stays awake beside a hibernating leader, because it would start an election, which loses the
-//! leader's in-memory locks. Activity therefore voids all agreements, and a peer that wakes notifies the other side at
-//! once. If that message is lost, the follower's pre-vote wakes the leader.
+//! Invariant: no follower stays awake beside a hibernating leader, because it would start an election, which
+//! loses the leader's in-memory locks. Activity therefore voids all agreements, and a peer that wakes
+//! notifies the other side at once. If that message is lost, the follower's pre-vote wakes the leader.
 
 use std::sync::atomic::Ordering;
 
@@ -121,7 +121,8 @@ impl Peer {
             .filter(|p| p.id() != self.peer.id() && !self.hibernation.agreed.contains(&p.id()))
             .copied()
             .collect();
-        // A hibernating leader does not check its followers, so it would keep reporting one as down after its return.
+        // A hibernating leader does not check its followers, so it would keep reporting one as down after its
+        // return.
         if missing.is_empty() && self.handle.followers.lock().down.is_empty() {
             self.hibernate();
             return;

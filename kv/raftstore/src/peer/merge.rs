@@ -47,8 +47,9 @@ fn epoch(region: &metapb::Region) -> (u64, u64) {
     (epoch.version, epoch.conf_ver)
 }
 
-/// Returns the version up to which this store had skipped the target's log when the target went past the `expected` epoch,
-/// or `None` if that is unknown. `target` is its present state, which is a tombstone or has a later epoch.
+/// Returns the version up to which this store had skipped the target's log when the target went past the
+/// `expected` epoch, or `None` if that is unknown. `target` is its present state, which is a tombstone or has
+/// a later epoch.
 fn skipped_version(
     engine: &Engine,
     expected: &metapb::Region,
@@ -64,7 +65,7 @@ fn skipped_version(
     {
         return Ok(Some(epoch_history::snapshot_epoch(engine, expected.id())?.version));
     }
-    // An older tombstone may be that of an earlier peer.
+    // An older tombstone may belong to an earlier peer.
     let (version, conf_ver) = target.region.as_ref().map(epoch).unwrap_or_default();
     Ok((conf_ver > past.conf_ver).then_some(version))
 }
@@ -269,11 +270,13 @@ impl Peer {
         }
     }
 
-    /// On the leader: rolls the merge back if this store can prove that the target has changed without committing it. If the
-    /// target has changed but the proof is missing, the other voters take turns to lead, since their stores may have it.
+    /// On the leader: rolls the merge back if this store can prove that the target has changed without
+    /// committing it. If the target has changed but the proof is missing, the other voters take turns to
+    /// lead, since their stores may have it.
     ///
-    /// Entries that were applied here did not commit the merge, or the source would be gone. Entries that a snapshot or the
-    /// peer's removal has skipped did not either, unless they end at a higher version than both regions had.
+    /// Entries that were applied here did not commit the merge, or the source would be gone. Entries that a
+    /// snapshot or the peer's removal has skipped did not either, unless they end at a higher version than
+    /// both regions had.
     fn check_changed_target(&mut self, ctx: &StoreContext, expected: &metapb::Region, round: usize) {
         let Some(target) = ctx.load_region_state(expected.id()) else { return };
         let last = target.region.as_ref().map(epoch).unwrap_or_default();
@@ -386,7 +389,7 @@ impl Peer {
             commit.entries.iter().filter_map(decode).filter(|e| e.index > committed).collect();
         let (Some(first), Some(last)) = (missing.first(), missing.last()) else { return false };
         let index = first.index - 1;
-        // Local entries after this index may differ from the committed ones.
+        // Local entries after this index may differ from the committed entries.
         let verified_index = committed.max(commit.min_index).min(self.raft.raft.raft_log.last_index());
         if index > verified_index || last.index < commit.commit {
             return false;

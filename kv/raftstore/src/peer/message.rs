@@ -46,7 +46,7 @@ pub(crate) fn wrap_message(
 }
 
 impl Peer {
-    /// Handles a message from another peer of the region. `disk_level` is the one that it carries.
+    /// Handles a message from another peer of the region. `disk_level` is the level that the message reports.
     pub(crate) fn step(
         &mut self,
         ctx: &StoreContext,
@@ -95,16 +95,17 @@ impl Peer {
             return;
         }
         self.record_sender(ctx, from);
-        // Raft sends no more entries to a peer that has requested a snapshot, so the snapshot must not depend on any. The
-        // peer repeats its request.
+        // Raft sends no more entries to a peer that has requested a snapshot, so the snapshot must not depend
+        // on any. The peer repeats its request.
         if message.request_snapshot > self.raft.raft.raft_log.committed {
             return;
         }
         if message.get_msg_type() == MessageType::MsgReadIndex {
             self.handle.raise_lease_floor(self.raft.raft.raft_log.committed);
         }
-        // Raft would answer by repeating its snapshot request, which is not sent during the flush. A leader that needs
-        // this peer for its quorum would then step down, and the next term would void the snapshot.
+        // Raft would answer by repeating its snapshot request, which is not sent during the flush. A leader
+        // that needs this peer for its quorum would then step down, and the next term would void the
+        // snapshot.
         let hidden_request = (message.get_msg_type() == MessageType::MsgHeartbeat
             && self.snapshot_awaiting_flush.is_some())
         .then(|| std::mem::replace(&mut self.raft.raft.pending_request_snapshot, raft::INVALID_INDEX));
@@ -120,21 +121,25 @@ impl Peer {
     /// Returns whether the apply threads, the engine and the disk can take the entries of an append.
     fn admit_append(&self, ctx: &StoreContext, append: &Message, disk_level: DiskLevel) -> bool {
         let bytes: usize = append.entries.iter().map(|entry| entry.data.len()).sum();
-        // A new leader serves no reads until its empty entry is committed, which takes no more space than the vote for it.
+        // A new leader serves no reads until its empty entry is committed, which takes no more space than the
+        // vote for it.
         if bytes == 0 {
             return true;
         }
-        // Raft rejects an append that follows a dropped one. It writes nothing, and the rejection stops the leader's stream.
+        // Raft rejects an append that follows a dropped one. It writes nothing, and the rejection stops the
+        // leader's stream.
         let leaves_gap = append.index > self.raft.raft.raft_log.last_index();
-        // The leader's own throttle has paced the entries that are not yet committed, and clients wait for them.
+        // The leader's own throttle has paced the entries that are not yet committed, and clients wait for
+        // them.
         let is_committed = append.entries.last().is_some_and(|last| last.index <= append.commit);
         !ctx.backlog.is_full()
             && (leaves_gap || !is_committed || ctx.throttle.admit_catch_up(bytes))
             && ctx.disk.admit_entries(disk_level, || bytes)
     }
 
-    /// Returns whether a message proves that this peer has lost entries: the commit index of a heartbeat is at most what
-    /// the peer has acknowledged to that leader. A log without entries proves nothing, because it may be new.
+    /// Returns whether a message proves that this peer has lost entries: the commit index of a heartbeat is
+    /// at most what the peer has acknowledged to that leader. A log without entries proves nothing, because
+    /// it may be new.
     pub(crate) fn has_lost_entries(&self, from: &metapb::Peer, message: &Message) -> bool {
         let log = &self.raft.raft.raft_log;
         message.get_msg_type() == MessageType::MsgHeartbeat

@@ -100,8 +100,8 @@ pub struct Peer {
     last_heard: Vec<(PeerId, Duration)>,
     /// The applied index that each member last reported.
     peer_applied_indexes: Vec<(PeerId, u64)>,
-    /// The lease is suspended until the entry at this index is committed: a split, a merge, or the first entry after a
-    /// requested leader transfer. It only grows within a term.
+    /// The lease is suspended until the entry at this index is committed: a split, a merge, or the first
+    /// entry after a requested leader transfer. It only grows within a term.
     lease_barrier: u64,
     leaderless_since: Option<Duration>,
     /// Randomizes election timeouts.
@@ -338,7 +338,8 @@ impl Peer {
         if self.applying_snapshot.is_some() || !self.is_initialized() {
             return None;
         }
-        // Before a campaign, Raft reads the entries after its own applied index, which may lag behind the apply thread's.
+        // Before a campaign, Raft reads the entries after its own applied index, which may lag behind the
+        // apply thread's.
         self.on_applied();
         let index = index.min(self.raft.raft.raft_log.applied).min(self.merge_truncation_limit());
         if index <= self.raft.store().truncated().index {

@@ -65,8 +65,8 @@ impl Peer {
         }
     }
 
-    /// Fails proposals superseded by a snapshot. Those up to `index` may or may not be included in it; later
-    /// ones from earlier terms were overwritten.
+    /// Fails proposals superseded by a snapshot. Proposals up to `index` may or may not be included in the
+    /// snapshot. Proposals above `index` from earlier terms were overwritten.
     pub(super) fn fail_proposals_before(&mut self, index: u64, term: u64) {
         while let Some(proposal) = self.proposals.pop_front_if(|p| p.index <= index || p.term < term) {
             let outcome = if proposal.index <= index {

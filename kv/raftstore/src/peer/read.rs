@@ -1,8 +1,9 @@
 //! Confirmation of reads: by the leader's [lease](crate::lease), or else by a read index. That confirms
 //! leadership with a round of heartbeats, and then waits until the index is applied.
 //!
-//! Invariant: no two rounds share a context. Raft matches acknowledgements by context alone, and a round also confirms
-//! all earlier ones, so a late acknowledgement of a reused context would confirm reads that began after it was sent.
+//! Invariant: no two rounds share a context. Raft matches acknowledgements by context alone, and a round also
+//! confirms all earlier rounds, so a late acknowledgement of a reused context would confirm reads that began
+//! after it was sent.
 
 use std::collections::VecDeque;
 
@@ -16,7 +17,8 @@ use crate::region_error;
 
 /// Ticks after which unanswered read index requests get another round.
 const RETRY_TICKS: u32 = 4;
-/// Maximum number of replica reads that wait for a peer. Those that have given up stay until it has caught up.
+/// Maximum number of replica reads that wait for a peer. A read whose caller has given up stays in the queue
+/// until the peer has caught up.
 const WAITING_READS_MAX: usize = 256;
 
 struct ReadIndexRequest {
@@ -38,8 +40,8 @@ pub(super) struct ReadIndexQueue {
 }
 
 impl ReadIndexQueue {
-    /// Creates a queue whose IDs start at the random `seed` of this process, because responses to the previous process may
-    /// still be in flight.
+    /// Creates a queue whose IDs start at the random `seed` of this process, because responses to the
+    /// previous process may still be in flight.
     pub(super) fn new(seed: u64) -> Self {
         ReadIndexQueue { last_id: seed / 2, ..Default::default() }
     }
@@ -80,7 +82,8 @@ impl ReadIndexQueue {
         callbacks.for_each(|callback| callback(Err(error.clone())));
     }
 
-    /// Starts a round and returns its ID. The context names the peer, because followers forward theirs to the leader.
+    /// Starts a round and returns its ID. The context names the peer, because followers forward theirs to the
+    /// leader.
     fn start_round(&mut self, raft: &mut RawNode<impl Storage>) -> u64 {
         self.last_id += 1;
         let context = [self.last_id.to_be_bytes(), raft.raft.id.to_be_bytes()].concat();
@@ -88,7 +91,8 @@ impl ReadIndexQueue {
         self.last_id
     }
 
-    /// Removes the next request that the round with this context confirms. A round of another process confirms none.
+    /// Removes the next request that the round with this context confirms. A round of another process
+    /// confirms none.
     fn pop_confirmed(&mut self, context: &[u8]) -> Option<ReadIndexRequest> {
         let id = u64::from_be_bytes(*context.first_chunk::<8>()?);
         let is_confirmed = (self.in_flight.front()?.id..=self.last_id).contains(&id);
@@ -130,8 +134,9 @@ impl Peer {
         self.finish_reads();
     }
 
-    /// Like `await_applied`, for an entry that the leader of its own `term` has committed. By the log matching property, a
-    /// log that has this entry is committed up to it, and every leader that this peer can still follow has it too.
+    /// Like `await_applied`, for an entry that the leader of its own `term` has committed. By the log
+    /// matching property, a log that has this entry is committed up to it, and every leader that this peer
+    /// can still follow has it too.
     pub(crate) fn await_committed(&mut self, index: u64, term: u64, callback: ReadCallback) {
         if self.raft.raft.state == StateRole::Follower
             && index <= self.raft.raft.raft_log.last_index()
@@ -158,8 +163,8 @@ impl Peer {
         self.reads.in_flight.push_back(ReadIndexRequest { id, callbacks });
     }
 
-    /// Suspends or resumes the lease. Must be called before the peer sends a message or passes an entry to the apply
-    /// thread, because either may let another leader take over keys of this region.
+    /// Suspends or resumes the lease. Must be called before the peer sends a message or passes an entry to
+    /// the apply thread, because either may let another leader take over keys of this region.
     pub(super) fn update_lease(&self) {
         let is_settled = self.last_applying_index >= self.lease_barrier && self.pending_splits == 0;
         // A sole voter has no successor, and also leads the regions that it splits off.
@@ -187,7 +192,7 @@ impl Peer {
         self.finish_reads();
     }
 
-    /// Completes the reads whose index is applied, and requests a notification for the next one.
+    /// Completes the reads whose index is applied, and requests a notification for the next read.
     pub(super) fn finish_reads(&mut self) {
         if self.pending_splits > 0 {
             return;

@@ -165,8 +165,9 @@ impl Peer {
             self.assert_lease_rules(ctx, &message);
             let kind = message.get_msg_type();
             let to = message.to;
-            // The leader resumes probing once a snapshot is delivered, and would answer a rejection with another one.
-            // If Raft refuses the snapshot, the next heartbeat or append leads to a new rejection.
+            // The leader resumes probing once a snapshot is delivered, and would answer a rejection with
+            // another one. If Raft refuses the snapshot, the next heartbeat or append leads to a new
+            // rejection.
             if message.reject
                 && kind == MessageType::MsgAppendResponse
                 && self.snapshot_in_progress().is_some()

@@ -103,7 +103,8 @@ impl Peer {
     ) {
         let (index, term) = index_and_term(&message);
         self.snapshot_awaiting_flush = None;
-        // While a request is pending, Raft restores even an earlier snapshot, and so drops acknowledged entries.
+        // While a request is pending, Raft restores even an earlier snapshot, and so drops acknowledged
+        // entries.
         if index >= self.raft.raft.pending_request_snapshot {
             self.step(ctx, from, message, DiskLevel::Normal);
         }

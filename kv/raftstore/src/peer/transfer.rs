@@ -1,8 +1,10 @@
-//! Leader transfers. A region accepts no writes during one, and Raft gives up only after an election timeout. The
-//! leader therefore first probes the target while it keeps serving. Counterpart of TiKV's `pre_transfer_leader`.
+//! Leader transfers. A region accepts no writes during one, and Raft gives up only after an election timeout.
+//! The leader therefore first probes the target while it keeps serving. Counterpart of TiKV's
+//! `pre_transfer_leader`.
 //!
-//! The target's campaign overrides the followers' pledges, and the request for it may arrive at any time. The leader
-//! therefore suspends its lease until its next entry is committed, and the target campaigns only while it lacks that entry.
+//! The target's campaign overrides the followers' pledges, and the request for it may arrive at any time. The
+//! leader therefore suspends its lease until its next entry is committed, and the target campaigns only while
+//! it lacks that entry.
 
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
@@ -27,8 +29,8 @@ impl Peer {
         self.is_leader && to != self.peer.id() && self.region.peers.iter().any(|p| p.id() == to)
     }
 
-    /// Signals `ready` once `target` has answered and has all entries that are committed now. Drops it if that does not
-    /// happen within an election timeout.
+    /// Signals `ready` once `target` has answered and has all entries that are committed now. Drops it if
+    /// that does not happen within an election timeout.
     pub(crate) fn probe_transfer(&mut self, ctx: &StoreContext, target: PeerId, ready: oneshot::Sender<()>) {
         if !self.can_transfer_to(target) {
             return;
@@ -74,7 +76,8 @@ impl Peer {
         self.raft.transfer_leader(to.id);
     }
 
-    /// Called on every tick of a leader. After a transfer has failed, appends the entry that restores the lease.
+    /// Called on every tick of a leader. After a transfer has failed, appends the entry that restores the
+    /// lease.
     pub(super) fn void_failed_transfer(&mut self) {
         let raft = &self.raft.raft;
         let has_failed = raft.state == StateRole::Leader

@@ -1,7 +1,7 @@
 //! The apply thread's side of a change feed: a bounded buffer of the keys of new write records.
 //!
-//! A record is added before it becomes visible. The apply thread never waits for the reader. If the buffer is full, it
-//! is emptied and marked with a gap, which the reader closes with a scan.
+//! A record is added before it becomes visible. The apply thread never waits for the reader. If the buffer is
+//! full, it is emptied and marked with a gap, which the reader closes with a scan.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -48,7 +48,8 @@ impl KeyFilter {
     #[must_use]
     pub fn commit_ts(&self, version: &[u8]) -> Option<Timestamp> {
         let (key, ts) = split_version(version)?;
-        // An index entry starts with `t`, 8 bytes of table ID and `_i`. The encoding adds a byte after the first 8.
+        // An index entry starts with `t`, 8 bytes of table ID and `_i`. The encoding adds a byte after the
+        // first 8.
         let is_index_entry = key.starts_with(reserved::TABLES) && key.get(10..12) == Some(b"_i");
         if (self.skip_index_entries && is_index_entry) || !key::in_range(key, &self.lower, &self.upper) {
             return None;
@@ -119,7 +120,7 @@ impl CommitBuffer {
         &self.filter
     }
 
-    /// Adds the key of a write record that the command at `index`, or an earlier one, writes.
+    /// Adds the key of a write record that the command at `index`, or an earlier command, writes.
     pub fn add(&self, version: &[u8], index: u64) {
         let Some(commit_ts) = self.filter.commit_ts(version) else { return };
         let mut state = self.state.lock();
@@ -161,8 +162,8 @@ impl CommitBuffer {
         }
     }
 
-    /// Removes the keys up to `until`, and returns those after `since`, sorted and without duplicates, with the
-    /// log index at which all of them are visible.
+    /// Removes the keys up to `until`, and returns those after `since`, sorted and without duplicates, with
+    /// the log index at which all of them are visible.
     ///
     /// # Errors
     ///

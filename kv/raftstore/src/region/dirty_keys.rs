@@ -32,7 +32,7 @@ const TS_LEN: usize = 8;
 /// Maximum number of dirty keys tracked per segment. Beyond this, reading them one by one is as slow as
 /// rescanning the segment.
 const KEYS_MAX: usize = 128;
-/// Once this many segments exist, appends no longer create new ones.
+/// Once this many segments exist, appends no longer create new segments.
 const SEGMENTS_MAX: usize = 8192;
 /// Tracking stops after this many changes without a query.
 const UNQUERIED_CHANGES_MAX: u32 = 1 << 20;
@@ -49,7 +49,8 @@ struct Subscribers {
     feeds: Vec<Weak<CommitBuffer>>,
     /// The highest resolved timestamp that any feed has reported.
     resolved: Option<ResolvedMark>,
-    /// Timestamps that feeds report for many regions at once, and that hold for the epoch version of `resolved`.
+    /// Timestamps that feeds report for many regions at once, and that hold for the epoch version of
+    /// `resolved`.
     shared_resolved: Vec<Arc<AtomicU64>>,
     late_commits: LateCommits,
     empty_ranges: Option<Arc<EmptyRanges>>,
@@ -77,7 +78,7 @@ pub struct DirtyKeyTracker {
     prefix: Vec<u8>,
     /// Number of changes since the last query.
     unqueried_changes: AtomicU32,
-    /// Segments by start key. Each ends where the next one starts.
+    /// Segments by start key. Each segment ends where the next segment starts.
     segments: Mutex<BTreeMap<Vec<u8>, Segment>>,
 }
 
@@ -125,7 +126,8 @@ impl RegionChanges {
         buffer
     }
 
-    /// Records a resolved timestamp. A feed calls this before it takes the keys up to that timestamp from its buffer.
+    /// Records a resolved timestamp. A feed calls this before it takes the keys up to that timestamp from its
+    /// buffer.
     pub fn mark_resolved(&self, mark: ResolvedMark) {
         let mut state = self.0.lock();
         if state.resolved.is_some_and(|old| old.epoch_version < mark.epoch_version) {
@@ -136,7 +138,8 @@ impl RegionChanges {
         }
     }
 
-    /// Makes `ts` count as resolved at an epoch version for which [`RegionChanges::mark_resolved`] has been called.
+    /// Makes `ts` count as resolved at an epoch version for which [`RegionChanges::mark_resolved`] has been
+    /// called.
     #[must_use]
     pub fn share_resolved(self: &Arc<Self>, epoch_version: u64, ts: &Arc<AtomicU64>) -> SharedMark {
         let mut state = self.0.lock();
@@ -146,9 +149,11 @@ impl RegionChanges {
         SharedMark { changes: Arc::clone(self), ts: Arc::clone(ts) }
     }
 
-    /// Reports a write record if it is a [late commit](super::late_commits). `stored` reads the record that it replaces.
+    /// Reports a write record if it is a [late commit](super::late_commits). `stored` reads the record that
+    /// it replaces.
     ///
-    /// This must follow [`ChangeRecorder::put`], so that a feed either takes the key or has marked its timestamp before.
+    /// This must follow [`ChangeRecorder::put`], so that a feed either takes the key or has marked its
+    /// timestamp before.
     pub(crate) fn check_commit<V: AsRef<[u8]>>(
         &self,
         region: &Region,
@@ -181,7 +186,8 @@ impl RegionChanges {
         self.0.lock().empty_ranges.clone()
     }
 
-    /// Starts to verify an empty range around `key` in a snapshot at `applied_index`, if that is recent enough.
+    /// Starts to verify an empty range around `key` in a snapshot at `applied_index`, if that is recent
+    /// enough.
     pub(super) fn probe_empty_range(&self, key: &[u8], applied_index: u64) -> Option<Probe> {
         let mut state = self.0.lock();
         let latest_index = state.latest_index;

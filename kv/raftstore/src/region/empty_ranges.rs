@@ -1,12 +1,12 @@
-//! Empty ranges: the parts of a region that are known to hold only deleted keys and no locks, so that scans can
-//! skip them. The head of a queue table is the typical case.
+//! Empty ranges: the parts of a region that are known to hold only deleted keys and no locks, so that scans
+//! can skip them. The head of a queue table is the typical case.
 //!
 //! A scan that has passed many deleted keys starts a [`Probe`], verifies the run in its snapshot (see
 //! `mvcc::deleted_keys`) and records it as short adjoining ranges. Each command reports its keys before they
 //! become visible. That cuts a key out of its range, and narrows the probes so that they exclude it.
 //!
-//! Invariant: no key of a recorded range has been written since the log index at which it was verified. All keys
-//! are encoded and have no timestamp.
+//! Invariant: no key of a recorded range has been written since the log index at which it was verified. All
+//! keys are encoded and have no timestamp.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -24,12 +24,13 @@ fn range_keys_max() -> usize {
     if in_unit_tests!() { 3 } else { 2048 }
 }
 
-/// Number of ranges above which adjoining ones are merged.
+/// Number of ranges above which adjacent ranges are merged.
 fn ranges_max() -> usize {
     if in_unit_tests!() { 8 } else { 256 }
 }
 
-/// Maximum number of watches. A watch outlives its probe, so that a scan can start another with the same snapshot.
+/// Maximum number of watches. A watch outlives its probe, so that a scan can start another with the same
+/// snapshot.
 const PROBES_MAX: usize = 8;
 /// The end of the key space that a probe watches.
 const PROBE_END: &[u8] = &[0xff; 16];
@@ -58,8 +59,8 @@ struct EmptyRange {
     cut: Cut,
 }
 
-/// The edge of a range that a write has cut. The first write splits a range, and later ones only move that edge. So the
-/// number of ranges at most doubles, and ascending or descending inserts lose nothing.
+/// The edge of a range that a write has cut. The first write splits a range, and later writes only move that
+/// edge. So the number of ranges at most doubles, and ascending or descending inserts lose nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cut {
     None,
@@ -103,7 +104,7 @@ impl State {
         before.filter(|(_, range)| *key < range.end[..])
     }
 
-    /// Halves the number of ranges by merging those that adjoin, or else by forgetting the shorter ones.
+    /// Halves the number of ranges by merging adjacent ranges, or else by forgetting the shorter ranges.
     fn compact(&mut self) {
         let mut ranges = std::mem::take(&mut self.ranges).into_iter().peekable();
         while let Some((start, mut range)) = ranges.next() {
@@ -180,8 +181,9 @@ impl EmptyRanges {
         self.0.lock().clear();
     }
 
-    /// Returns a probe around `key` for a snapshot at `applied_index`. Commands up to `latest_index` may not report
-    /// their keys. If the snapshot lacks one of them, this returns `None`, and a later snapshot gets the probe.
+    /// Returns a probe around `key` for a snapshot at `applied_index`. Commands up to `latest_index` may not
+    /// report their keys. If the snapshot lacks one of them, this returns `None`, and a later snapshot gets
+    /// the probe.
     pub(super) fn probe(
         self: &Arc<Self>,
         key: &[u8],
@@ -244,8 +246,9 @@ impl EmptyRanges {
 }
 
 impl Probe {
-    /// Records that the snapshot has no locks and no existing keys in `verified`. `deleted` are the keys in it, in
-    /// order and with their newest timestamps, apart from those in ranges that were known after the probe began.
+    /// Records that the snapshot has no locks and no existing keys in `verified`. `deleted` are the keys in
+    /// it, in order and with their newest timestamps, apart from the keys in ranges that were known after the
+    /// probe began.
     pub fn finish(self, verified: Range<Bytes>, deleted: &[(Bytes, Timestamp)]) {
         let mut state = self.ranges.0.lock();
         let Some(watch) = state.probes.iter().find(|watch| watch.id == self.id) else { return };
@@ -256,8 +259,9 @@ impl Probe {
             if state.containing(first).is_some() {
                 continue;
             }
-            // The new range starts as early as possible, to cover the engine's tombstones of keys that garbage collection
-            // has removed. It leaves the space after its last key to appends, unless it reaches the next range.
+            // The new range starts as early as possible, to cover the engine's tombstones of keys that
+            // garbage collection has removed. It leaves the space after its last key to appends, unless it
+            // reaches the next range.
             let previous = state.ranges.range::<Bytes, _>(..first).next_back().map(|(_, range)| &range.end);
             let start = previous.filter(|end| **end >= verified.start).unwrap_or(&verified.start).clone();
             let next = state.ranges.range::<Bytes, _>(first..).next().map(|(start, _)| start.clone());

@@ -1,7 +1,8 @@
-//! Detection of late commits: new puts and deletes at or below a timestamp that a change feed has reported as resolved.
+//! Detection of late commits: new puts and deletes at or below a timestamp that a change feed has reported as
+//! resolved.
 //!
-//! The transaction protocol rules them out, so each one is a bug in a store or a client, and a gap in every consumer
-//! that has passed it. These writes at such a timestamp are legitimate:
+//! The transaction protocol rules out late commits, so each late commit is a bug in a store or a client, and
+//! a gap in every consumer that has passed it. These writes at such a timestamp are legitimate:
 //!
 //! - Lock and rollback records, which change no data.
 //! - A record that already exists. A rollback sets a flag in it, or a repeated prewrite is committed again.
@@ -29,8 +30,8 @@ pub struct ResolvedMark {
 }
 
 impl ResolvedMark {
-    /// Returns the late commit that a write record is, if any. `stored` returns the record that it replaces, and is
-    /// called only for a put or delete at a resolved timestamp.
+    /// Returns the late commit that a write record is, if any. `stored` returns the record that it replaces,
+    /// and is called only for a put or delete at a resolved timestamp.
     pub(super) fn check<V: AsRef<[u8]>>(
         &self,
         version: &[u8],
@@ -44,8 +45,8 @@ impl ResolvedMark {
     }
 }
 
-/// The latest late commits of a region, with the keys of their write records. They outlast the subscriptions, so that a
-/// consumer cannot pass one by subscribing again.
+/// The latest late commits of a region, with the keys of their write records. They outlast the subscriptions,
+/// so that a consumer cannot pass one by subscribing again.
 #[derive(Debug, Default)]
 pub(super) struct LateCommits(VecDeque<(Vec<u8>, LateCommit)>);
 

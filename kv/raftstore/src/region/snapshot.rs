@@ -92,8 +92,8 @@ impl RegionSnapshot {
         self.changes.as_ref()
     }
 
-    /// Returns a snapshot whose iterators skip the ranges of `[lower, upper)` that are known to hold only keys which
-    /// were deleted at or before `ts`. Also returns the newest timestamp in those ranges.
+    /// Returns a snapshot whose iterators skip the ranges of `[lower, upper)` that are known to hold only
+    /// keys which were deleted at or before `ts`. Also returns the newest timestamp in those ranges.
     #[must_use]
     pub fn skipping_empty_ranges(&self, lower: &[u8], upper: &[u8], ts: Timestamp) -> (Self, Timestamp) {
         let known = self.changes.as_ref().and_then(|changes| changes.empty_ranges());
@@ -106,7 +106,8 @@ impl RegionSnapshot {
         (Self { skipped, ..self.clone() }, newest_ts)
     }
 
-    /// Starts to verify an empty range around an encoded key. Returns `None` if this snapshot is too old for that.
+    /// Starts to verify an empty range around an encoded key. Returns `None` if this snapshot is too old for
+    /// that.
     pub fn probe_empty_range(&self, key: &[u8]) -> Result<Option<Probe>> {
         let Some(changes) = &self.changes else { return Ok(None) };
         Ok(changes.probe_empty_range(key, self.applied_index()?))
@@ -140,7 +141,8 @@ impl RegionSnapshot {
         Ok(self.applied_entry()?.0)
     }
 
-    /// Returns the index and the term of the last entry included in this snapshot, or zeros if the region has been merged away.
+    /// Returns the index and the term of the last entry included in this snapshot, or zeros if the region has
+    /// been merged away.
     pub fn applied_entry(&self) -> Result<(u64, u64)> {
         let stored = self.snapshot.get(Cf::Raft, &keys::apply_state(self.region.id()))?;
         let state = stored.and_then(|bytes| RaftApplyState::decode(bytes).ok());
@@ -189,7 +191,8 @@ impl RegionSnapshot {
         Ok(first)
     }
 
-    /// Calls [`EngineSnapshot::approximate_bytes`] for the part of a range of encoded keys that lies in the region.
+    /// Calls [`EngineSnapshot::approximate_bytes`] for the part of a range of encoded keys that lies in the
+    /// region.
     #[must_use]
     pub fn approximate_bytes(&self, lower: &[u8], upper: &[u8]) -> u64 {
         let (lower, upper) = self.clamp(lower, upper);
@@ -208,8 +211,8 @@ impl RegionSnapshot {
         (std::cmp::max(lower, &self.region.start_key[..]), upper)
     }
 
-    /// Calls [`EngineSnapshot::visit_recent_versions`] for the part of a range that lies in the region. Bounds and
-    /// visited keys are encoded.
+    /// Calls [`EngineSnapshot::visit_recent_versions`] for the part of a range that lies in the region.
+    /// Bounds and visited keys are encoded.
     pub fn visit_recent_versions(
         &self,
         lower: &[u8],
@@ -243,8 +246,8 @@ impl RegionSnapshot {
     }
 }
 
-/// Returns what is left of a range of data keys without the `skipped` ranges of encoded keys: at least one part,
-/// which may be empty.
+/// Returns what is left of a range of data keys without the `skipped` ranges of encoded keys: at least one
+/// part, which may be empty.
 fn subtract(mut rest: IterOptions, skipped: &[Range<Bytes>]) -> Vec<IterOptions> {
     let mut parts = Vec::new();
     for range in skipped {
@@ -280,8 +283,8 @@ pub struct RegionIterator {
     parts: Option<Box<Parts>>,
 }
 
-/// The parts of an iterator's range. Each needs its own engine iterator, because only bounds keep RocksDB from
-/// stepping through its tombstones.
+/// The parts of an iterator's range. Each needs its own engine iterator, because only bounds keep RocksDB
+/// from stepping through its tombstones.
 struct Parts {
     snapshot: Arc<EngineSnapshot>,
     cf: Cf,
@@ -290,7 +293,8 @@ struct Parts {
 }
 
 impl RegionIterator {
-    /// Switches to the part that `choose` returns, if there are parts and it returns one. Returns whether it did.
+    /// Switches to the part that `choose` returns, if there are parts and it returns one. Returns whether it
+    /// did.
     fn enter(&mut self, choose: impl FnOnce(&Parts, &[u8]) -> Option<usize>) -> bool {
         let Some(parts) = &mut self.parts else { return false };
         let Some(chosen) = choose(parts, &self.buffer).filter(|part| *part < parts.bounds.len()) else {

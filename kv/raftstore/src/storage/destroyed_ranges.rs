@@ -1,8 +1,10 @@
-//! Records of the ranges that this store has destroyed outside Raft, in which its replicas may differ from the others.
+//! Records of the ranges that this store has destroyed outside Raft, in which its replicas may differ from
+//! the others.
 //!
-//! Each store destroys a range at its own time, and a lagging replica may apply more of the range's data afterwards. The SQL
-//! layer therefore destroys it once more when the GC safe point has passed the drop. A record lasts until the safe point
-//! has passed the destruction itself, so the record of the second one takes over from that of the first.
+//! Each store destroys a range at its own time, and a lagging replica may apply more of the range's data
+//! afterwards. The SQL layer therefore destroys it once more when the GC safe point has passed the drop. A
+//! record lasts until the safe point has passed the destruction itself, so the record of the second one takes
+//! over from that of the first.
 
 use std::sync::Arc;
 

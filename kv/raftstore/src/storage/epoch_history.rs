@@ -1,9 +1,9 @@
-//! Records of how a region's epoch has changed on this store: by entries of its log, or by snapshots. A merge source uses
-//! them to prove that its target has changed without committing the merge.
+//! Records of how a region's epoch has changed on this store: by entries of its log, or by snapshots. A merge
+//! source uses them to prove that its target has changed without committing the merge.
 //!
-//! A *span* is the part of the log that a peer applies between its creation or a snapshot, and the next snapshot or its
-//! removal. The epoch of the last snapshot is the start of the current span. A span that has ended is recorded if it changed
-//! the epoch. The records outlive the peer, as its tombstone does.
+//! A *span* is the part of the log that a peer applies between its creation or a snapshot, and the next
+//! snapshot or its removal. The epoch of the last snapshot is the start of the current span. A span that has
+//! ended is recorded if it changed the epoch. The records outlive the peer, as its tombstone does.
 
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ pub(crate) fn snapshot_epoch(engine: &Engine, region_id: RegionId) -> Result<Reg
     decode(region_id, &engine.get(Cf::Raft, &keys::snapshot_epoch(region_id))?.unwrap_or_default())
 }
 
-/// Ends the current span in the `batch` that replaces the region's state, with a snapshot at epoch `next` or with a tombstone.
+/// Ends the current span in the `batch` that replaces the region's state, with a snapshot at epoch `next` or
+/// with a tombstone.
 pub(crate) fn end_span(
     engine: &Engine,
     batch: &mut WriteBatch,

@@ -2,9 +2,9 @@
 //!
 //! Invariant: `truncated_index <= applied_index <= last_index`, and the log holds every entry in between.
 //!
-//! Raft asks for up to 256 appends at once for each follower that is behind, and the store thread reads them from disk.
-//! These reads are therefore paced. A postponed one is like a lost append: Raft tries again after the follower's next
-//! response.
+//! Raft asks for up to 256 appends at once for each follower that is behind, and the store thread reads them
+//! from disk. These reads are therefore paced. A postponed one is like a lost append: Raft tries again after
+//! the follower's next response.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -31,9 +31,11 @@ pub const INIT_LOG_TERM: u64 = 5;
 /// Term of a new region's first leader. No leader can precede it.
 pub const FIRST_TERM: u64 = INIT_LOG_TERM + 1;
 
-/// Maximum number of entries that are read from disk for one append. raft-engine allocates for all that are requested.
+/// Maximum number of entries that are read from disk for one append. raft-engine allocates for all that are
+/// requested.
 const APPEND_ENTRIES_MAX: u64 = 2048;
-/// Maximum cost of the time of one read, so that a stall of the disk or the process does not delay the following ones.
+/// Maximum cost of the time of one read, so that a stall of the disk or the process does not delay the
+/// following reads.
 const READ_COST_MAX: Duration = Duration::from_millis(200);
 
 /// The first and last positions of a log.
@@ -50,8 +52,8 @@ struct CatchUp {
     /// Number of reads that need not wait for the pacer in this tick.
     unpaced_reads: Cell<usize>,
     committed_at_tick: u64,
-    /// The index and term of the committed entry whose term was last read from disk. While a read is postponed, Raft asks
-    /// for the same term with every proposal.
+    /// The index and term of the committed entry whose term was last read from disk. While a read is
+    /// postponed, Raft asks for the same term with every proposal.
     term_read: Cell<(u64, u64)>,
 }
 
@@ -169,8 +171,8 @@ impl PeerStorage {
         self.catch_up.pacer = Some(pacer);
     }
 
-    /// Allows one unpaced read for each member if no entry has been committed for a tick. A region whose commits wait for
-    /// a lagging follower thus advances even if other regions use up the rate.
+    /// Allows one unpaced read for each member if no entry has been committed for a tick. A region whose
+    /// commits wait for a lagging follower thus advances even if other regions use up the rate.
     pub(crate) fn on_leader_tick(&mut self, committed: u64, members: usize) {
         let is_waiting = committed < self.last_index && committed == self.catch_up.committed_at_tick;
         self.catch_up.unpaced_reads.set(if is_waiting { members } else { 0 });
@@ -298,8 +300,8 @@ impl PeerStorage {
         self.cache.get(usize::try_from(index.checked_sub(first)?).ok()?)
     }
 
-    /// Stops the store after a failed read of the log, and returns the error for Raft. Raft panics on it, so the failure
-    /// must be recorded first.
+    /// Stops the store after a failed read of the log, and returns the error for Raft. Raft panics on it, so
+    /// the failure must be recorded first.
     fn read_failed(&self, error: rutile_kv_engine::Error) -> Error {
         self.engine.fail(error.clone());
         Error::Store(StorageError::Other(Box::new(error)))

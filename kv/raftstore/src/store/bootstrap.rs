@@ -137,7 +137,7 @@ pub async fn bootstrap(engine: &Engine, pd: &dyn PdClient, store: &metapb::Store
     match pd.bootstrap(store.clone(), region.clone()).await {
         Ok(()) => Ok(()),
         Err(pd_client::Error::AlreadyBootstrapped) => {
-            // Either another store bootstrapped, or this one did and the response was lost.
+            // Either another store bootstrapped, or this store did and the response was lost.
             let is_local_region =
                 pd.get_region_by_id(region.id()).await?.is_some_and(|(r, _)| r.peers == region.peers);
             if !is_local_region {

@@ -306,14 +306,15 @@ impl RaftStore {
         !self.has_disk_space() || self.ctx.disk.has_full_peers()
     }
 
-    /// Returns whether the disk has space for a chunk of a snapshot, and counts the chunk as written. A snapshot that
-    /// shrinks its replica may use half of the reserve.
+    /// Returns whether the disk has space for a chunk of a snapshot, and counts the chunk as written. A
+    /// snapshot that shrinks its replica may use half of the reserve.
     #[must_use]
     pub fn admit_snapshot_chunk(&self, bytes: usize, is_shrinking: bool) -> bool {
         self.ctx.disk.admit(if is_shrinking { DiskLevel::Low } else { DiskLevel::Normal }, bytes)
     }
 
-    /// Returns the approximate size of a region's data in the SST files, or 0 if it has no replica here. Blocks.
+    /// Returns the approximate size of a region's data in the SST files, or 0 if it has no replica here.
+    /// Blocks.
     #[must_use]
     pub fn replica_size_bytes(&self, region_id: RegionId) -> u64 {
         self.ctx.registry.get(region_id).map_or(0, |handle| {
@@ -328,8 +329,8 @@ impl RaftStore {
         RaftRouter::new(self.ctx.stores.clone(), &self.ctx.engine)
     }
 
-    /// Delivers a Raft message from another store. It is dropped if its thread is stalled or far behind, because that
-    /// thread's queue would grow without a bound, and if the engine has halted.
+    /// Delivers a Raft message from another store. It is dropped if its thread is stalled or far behind,
+    /// because that thread's queue would grow without a bound, and if the engine has halted.
     pub fn step(&self, message: RaftMessage) {
         let is_stalled = self.ctx.thread_stalled_for(self.ctx.thread_of(message.region_id())) >= STALL;
         let queued = self.ctx.received.admit_message(message.message.len());
@@ -346,8 +347,8 @@ impl RaftStore {
         let _ = self.ctx.store_sender(region_id).send(transfer);
     }
 
-    /// Transfers a region's leadership together with its in-memory state. The transfer continues if the future is
-    /// dropped.
+    /// Transfers a region's leadership together with its in-memory state. The transfer continues if the
+    /// future is dropped.
     pub async fn transfer_leader_gracefully(&self, region: &metapb::Region, peer: metapb::Peer) {
         let _ = handover::spawn_transfer(Arc::clone(&self.ctx), Arc::new(region.clone()), peer).await;
     }
@@ -378,12 +379,13 @@ impl RaftStore {
         gc_progress::load(&self.ctx.engine, region_id)
     }
 
-    /// Replicates the progress of a sweep that runs in `term`. With `begins`, the replicas reset their write counts.
+    /// Replicates the progress of a sweep that runs in `term`. With `begins`, the replicas reset their write
+    /// counts.
     ///
     /// # Errors
     ///
-    /// Returns a region error if this peer does not lead that term, the epoch is stale, or the disks are too full even
-    /// for removing garbage.
+    /// Returns a region error if this peer does not lead that term, the epoch is stale, or the disks are too
+    /// full even for removing garbage.
     pub async fn record_gc_progress(
         &self,
         ctx: &kvrpcpb::Context,
@@ -430,7 +432,8 @@ impl RaftStore {
         Ok((handle, delegate))
     }
 
-    /// Checks that this peer leads its region, and that neither the region nor this disk is fuller than `level_max`.
+    /// Checks that this peer leads its region, and that neither the region nor this disk is fuller than
+    /// `level_max`.
     fn check_writable(
         &self,
         ctx: &kvrpcpb::Context,
@@ -458,7 +461,8 @@ impl RaftStore {
         Err(region_error::leader_disk_full(region_id, self.ctx.store_id))
     }
 
-    /// Validates and encodes a write. Returns the entry, and the peer and the term for which it was validated.
+    /// Validates and encodes a write. Returns the entry, and the peer and the term for which it was
+    /// validated.
     fn prepare(
         &self,
         ctx: &kvrpcpb::Context,
@@ -615,12 +619,13 @@ impl RaftKv for RaftStore {
         let ReadDelegate { term, is_leader, .. } = *self.check_request(ctx)?.1;
         self.read_index(ctx.region_id()).await?;
         let snapshot = self.local_snapshot(ctx)?;
-        // A follower may have applied more than its leader. Another round raises the leader's lease floor, so that no later
-        // read misses what this one has seen.
+        // A follower may have applied more than its leader. Another round raises the leader's lease floor, so
+        // that no later read misses what this read has seen.
         if !is_leader {
             self.read_index(ctx.region_id()).await?;
         }
-        // A write is accepted in its snapshot's term, but the index does not cover the leaders before a later term.
+        // A write is accepted in its snapshot's term, but the index does not cover the leaders before a later
+        // term.
         if snapshot.term() == term { Ok(snapshot) } else { Err(region_error::stale_command()) }
     }
 
@@ -737,7 +742,8 @@ impl RaftKv for RaftStore {
         loop {
             let (handle, delegate) = self.ctx.registry.check(ctx)?;
             let snapshot = Arc::new(self.ctx.engine.snapshot());
-            // A follower leaves the registry, without publishing anything, before its data is replaced or removed.
+            // A follower leaves the registry, without publishing anything, before its data is replaced or
+            // removed.
             let registered = self.ctx.registry.get(ctx.region_id());
             if handle.is_current(&delegate) && registered.is_some_and(|other| Arc::ptr_eq(&other, &handle)) {
                 return Ok(region_snapshot(snapshot, &handle, &delegate));

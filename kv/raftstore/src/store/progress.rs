@@ -1,7 +1,8 @@
 //! Observes the [progress](rutile_health::progress) of a store's regions on request.
 //!
-//! The store threads are sampled until every voter has what its leader had in the first sample. No hibernating region
-//! is woken, and unloaded peers are skipped: a region hibernates only when all its members have the whole log.
+//! The store threads are sampled until every voter has what its leader had in the first sample. No
+//! hibernating region is woken, and unloaded peers are skipped: a region hibernates only when all its members
+//! have the whole log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 type Sample = BTreeMap<RegionId, PeerProgress>;
 
 impl RaftStore {
-    /// Returns the progress of the regions in which this store votes. It waits up to [`WAIT`] for lagging replicas.
+    /// Returns the progress of the regions in which this store votes. It waits up to [`WAIT`] for lagging
+    /// replicas.
     pub async fn progress(&self) -> StoreProgress {
         let store_id = self.ctx.store_id;
         let deadline = Instant::now() + WAIT;
@@ -97,8 +99,8 @@ fn voter_sets(ctx: &StoreContext) -> Vec<VoterSet> {
     counts.into_iter().map(set).collect()
 }
 
-/// Removes from the first sample, `open`, the regions that have caught up with it or are gone. For the others, returns
-/// the stores that are behind, and the number without a leader.
+/// Removes from the first sample, `open`, the regions that have caught up with it or are gone. For the
+/// others, returns the stores that are behind, and the number without a leader.
 fn compare(own: StoreId, open: &mut Sample, latest: &Sample) -> (Vec<Behind>, u64) {
     let mut behind = BTreeMap::<StoreId, Behind>::new();
     let mut leaderless = 0;

@@ -1,12 +1,13 @@
 //! A write between its proposal and its outcome.
 //!
-//! Its proposer holds latches and in-flight locks, which keep readers from passing it. When the outcome is unknown they
-//! are released, although the next leader may apply the entry. From then on, this peer must not pass for the leader of
-//! that term. A thread that has failed or stopped cannot publish that, so the callback records it.
+//! Its proposer holds latches and in-flight locks, which keep readers from passing it. When the outcome is
+//! unknown they are released, although the next leader may apply the entry. From then on, this peer must not
+//! pass for the leader of that term. A thread that has failed or stopped cannot publish that, so the callback
+//! records it.
 //!
-//! The proposer releases its locks only after the callback has been called or dropped, and thus after the term is
-//! abandoned. A reader looks at the locks first, and then validates its request or asks for the peer's status. So it finds
-//! either the lock or the abandoned term.
+//! The proposer releases its locks only after the callback has been called or dropped, and thus after the
+//! term is abandoned. A reader looks at the locks first, and then validates its request or asks for the
+//! peer's status. So it finds either the lock or the abandoned term.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ pub(super) struct ProposedWrite {
 }
 
 impl ProposedWrite {
-    /// Wraps the callback of a write that is proposed in `term`. Dropping the result counts as an unknown outcome.
+    /// Wraps the callback of a write that is proposed in `term`. Dropping the result counts as an unknown
+    /// outcome.
     pub(super) fn wrap(
         registry: &Arc<Registry>,
         handle: Arc<RegionHandle>,

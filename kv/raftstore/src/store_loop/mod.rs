@@ -58,7 +58,8 @@ pub struct StoreLoop {
     only_replication: bool,
     /// Time of the next tick, by the store's clock.
     next_tick: Duration,
-    /// Time at which the thread next checks whether the leases need a synced write. Only the first thread does.
+    /// Time at which the thread next checks whether the leases need a synced write. Only the first thread
+    /// does.
     next_lease_check: Duration,
     /// Callbacks to run after the next round, when new peers have published their leadership.
     after_round: Vec<Box<dyn FnOnce() + Send>>,
@@ -167,8 +168,8 @@ impl StoreLoop {
         self.next_tick.min(self.next_lease_check).min(self.applies.due_at().unwrap_or(Duration::MAX))
     }
 
-    /// Adds a synced write to the round if the leases are due for renewal, because no thread has synced one lately.
-    /// Returns false if the disk has failed.
+    /// Adds a synced write to the round if the leases are due for renewal, because no thread has synced one
+    /// lately. Returns false if the disk has failed.
     fn sync_for_leases(&mut self) -> bool {
         let now = self.ctx.clock.now();
         if now < self.next_lease_check {
@@ -263,7 +264,8 @@ impl StoreLoop {
         let mut readies: Vec<PendingReady> = Vec::with_capacity(touched.len());
         for region_id in touched {
             let Some(peer) = self.peers.get(region_id) else { continue };
-            // A region is listed twice if its peer was replaced during the round. Raft allows one `Ready` at a time.
+            // A region is listed twice if its peer was replaced during the round. Raft allows one `Ready` at
+            // a time.
             if !std::mem::take(&mut peer.is_pending) {
                 continue;
             }

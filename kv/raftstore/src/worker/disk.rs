@@ -1,5 +1,5 @@
-//! Disk monitor: keeps the store's [`DiskState`](crate::disk_state::DiskState) and its write throttle up to date,
-//! and hands over the regions whose writes a full disk has refused.
+//! Disk monitor: keeps the store's [`DiskState`](crate::disk_state::DiskState) and its write throttle up to
+//! date, and hands over the regions whose writes a full disk has refused.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,7 +17,7 @@ use crate::config::RaftConfig;
 use crate::context::StoreContext;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The interval while the usable space could be used up within a few ordinary ones.
+/// The interval between checks while the usable space could be used up within a few `INTERVAL`s.
 const LOW_SPACE_INTERVAL: Duration = Duration::from_millis(50);
 const LOW_SPACE_BYTES: u64 = 2 << 30;
 /// The least write pressure while the process is short of memory.
@@ -41,7 +41,8 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     }
 }
 
-/// Starts the requested leader transfers that are still needed. One that fails is requested again by the next write.
+/// Starts the requested leader transfers that are still needed. One that fails is requested again by the next
+/// write.
 fn hand_over(ctx: &Arc<StoreContext>, transfers: &mut BTreeMap<RegionId, JoinHandle<()>>) {
     transfers.retain(|_, transfer| !transfer.is_finished());
     let attempt = ctx.clock.now().as_secs() as usize;

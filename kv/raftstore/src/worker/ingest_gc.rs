@@ -11,10 +11,11 @@ use crate::command::{self, RaftCommand};
 use crate::context::StoreContext;
 use crate::storage::ingest::{IngestedFiles, dir, sst_location};
 
-/// Time after which an unreferenced file is deleted. A restart resets it, so that the store can catch up first.
+/// Time after which an unreferenced file is deleted. A restart resets it, so that the store can catch up
+/// first.
 const UNUSED_FILE_TTL: Duration = Duration::from_secs(3600);
-/// Number of ingestions above which the store flushes to release their files. Ingestion does not fill the memtables, so
-/// nothing else would bound the disk space of the files, or the work of a restart.
+/// Number of ingestions above which the store flushes to release their files. Ingestion does not fill the
+/// memtables, so nothing else would bound the disk space of the files, or the work of a restart.
 const RETAINED_INGESTIONS_MAX: usize = 64;
 /// Number of log bytes read at a time.
 const LOG_PAGE_BYTES: usize = 1 << 20;
@@ -47,7 +48,7 @@ impl IngestedFiles {
 }
 
 /// Removes files that are not referenced by any entry that may still be applied or replayed. With `at_start`,
-/// removes only partial uploads, because another store's log may reference the complete ones.
+/// removes only partial uploads, because another store's log may reference the complete files.
 pub(crate) fn remove_unused(ctx: &StoreContext, at_start: bool) -> Result<()> {
     let Ok(entries) = std::fs::read_dir(dir(&ctx.engine)) else { return Ok(()) };
     let now = ctx.clock.now();

@@ -1,12 +1,13 @@
 //! Raft log GC: truncates logs whose effects are flushed to SST files, and purges old raft-engine files.
 //!
-//! Every replica retains the entries after the *replicated index*, which all members are known to have, so that a member
-//! that was absent can catch up without a snapshot, whichever replica leads by then. While any entry is retained, the
-//! store purges no files, until the log reaches its limit. The regions with the oldest entries then give them up.
+//! Every replica retains the entries after the *replicated index*, which all members are known to have, so
+//! that a member that was absent can catch up without a snapshot, whichever replica leads by then. While any
+//! entry is retained, the store purges no files, until the log reaches its limit. The regions with the oldest
+//! entries then give them up.
 //!
 //! Invariant: a log is never truncated beyond its region's flushed applied index. RocksDB runs without a
-//! write-ahead log, so a crash loses the memtables, and their contents are replayed from the Raft log. The replicated index
-//! can only lower a truncation, so a wrong one costs space or a snapshot.
+//! write-ahead log, so a crash loses the memtables, and their contents are replayed from the Raft log. The
+//! replicated index can only lower a truncation, so a wrong one costs space or a snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +28,8 @@ use crate::registry::RegionHandle;
 
 /// Upper bound of the log's default limit, because a store reads the whole log when it starts.
 const DEFAULT_SIZE_BYTES_MAX: u64 = 16 << 30;
-/// Memory that the process must have for each entry. raft-engine's index then takes at most a twentieth of it.
+/// Memory that the process must have for each entry. raft-engine's index then takes at most a twentieth of
+/// it.
 const MEMORY_BYTES_PER_ENTRY: u64 = 2048;
 
 /// Runs log GC periodically.
@@ -68,8 +70,8 @@ impl Collector {
         let is_crowding = !ctx.disk.has_space(false) && ctx.raft_log.is_oversized();
         let was_crowding = std::mem::replace(&mut self.was_crowding, is_crowding);
         if is_crowding && !was_crowding {
-            // A purge copies some of the entries that remain, for which there may be no room, so it waits for the next
-            // round. A region needs one entry to be merged.
+            // A purge copies some of the entries that remain, for which there may be no room, so it waits for
+            // the next round. A region needs one entry to be merged.
             truncate_all(ctx, 1);
             return Ok(());
         }
@@ -81,7 +83,8 @@ impl Collector {
         purge(ctx, is_retaining)
     }
 
-    /// Truncates the entries that are flushed and that no member needs. Returns whether any member needs a flushed entry.
+    /// Truncates the entries that are flushed and that no member needs. Returns whether any member needs a
+    /// flushed entry.
     fn truncate_unneeded(&mut self, ctx: &StoreContext) -> Result<bool> {
         let keep = ctx.config.log_gc_keep;
         let mut is_retaining = false;
@@ -104,8 +107,8 @@ impl Collector {
     }
 }
 
-/// Removes obsolete files, and truncates the logs that keep the oldest ones in use. With `force`, does so even if a member
-/// needs the entries.
+/// Removes obsolete files, and truncates the logs that keep the oldest files in use. With `force`, does so
+/// even if a member needs the entries.
 fn purge(ctx: &StoreContext, force: bool) -> Result<()> {
     let blocking_regions = ctx.raft_log.purge()?;
     if blocking_regions.is_empty() {
@@ -143,8 +146,8 @@ fn is_at_limit(ctx: &StoreContext) -> Result<bool> {
         || ctx.raft_log.entry_count()? > memory::limit_bytes() as u64 / MEMORY_BYTES_PER_ENTRY)
 }
 
-/// Returns the size up to which a log of `used` bytes may grow, on a disk that has `usable` bytes above its reserve. That
-/// is at most a quarter of the space that data could use, so the log shrinks as the disk fills.
+/// Returns the size up to which a log of `used` bytes may grow, on a disk that has `usable` bytes above its
+/// reserve. That is at most a quarter of the space that data could use, so the log shrinks as the disk fills.
 fn size_limit(configured: Option<u64>, capacity: u64, usable: u64, used: u64) -> u64 {
     configured.unwrap_or((capacity / 10).min(DEFAULT_SIZE_BYTES_MAX)).min(usable.saturating_add(used) / 4)
 }

@@ -22,10 +22,11 @@ use crate::metrics;
 use crate::pd_client::PdClient;
 use crate::registry::{RegionHandle, data_range};
 
-/// Delay before the region heartbeat stream is opened again. Clients that wait for a stalled leader learn of its
-/// successor through that stream.
+/// Delay before the region heartbeat stream is opened again. Clients that wait for a stalled leader learn of
+/// its successor through that stream.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
-/// Interval between the store heartbeats of a stalled store, so that a new PD leader soon knows to move nothing here.
+/// Interval between the store heartbeats of a stalled store, so that a new PD leader soon knows to move
+/// nothing here.
 const STALL_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of region heartbeats queued for PD.
 const QUEUE_MAX: usize = 1024;
@@ -39,8 +40,8 @@ fn is_busy(ctx: &StoreContext) -> bool {
     ctx.is_stalled() || ctx.engine.failure().is_some() || ctx.disk.is_slow() || !ctx.disk.has_space(false)
 }
 
-/// Sends store heartbeats periodically, when the broken replicas or [`is_busy`] change, and more often from the start of a
-/// stall to its end.
+/// Sends store heartbeats periodically, when the broken replicas or [`is_busy`] change, and more often from
+/// the start of a stall to its end.
 pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, start_time_s: u32) {
     let mut ticks = tokio::time::interval(ctx.config.store_heartbeat_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -12,17 +12,18 @@ use crate::registry::data_range;
 
 /// Interval between checks for work.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a compaction, in which automatic ones can start.
+/// Pause after a compaction, in which automatic compactions can start.
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after a compaction that ran out of space.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Time for which a compacted range is skipped, so that one with constant small deletions does not delay the others.
+/// Time for which a compacted range is skipped, so that one with constant small deletions does not delay the
+/// others.
 const COOLDOWN: Duration = Duration::from_secs(5);
-/// Time for which the disk must be full before all regions are compacted, once. That covers deletions from before the
-/// process started, and the versions that only the compaction filter drops.
+/// Time for which the disk must be full before all regions are compacted, once. That covers deletions from
+/// before the process started, and the versions that only the compaction filter drops.
 const ALL_REGIONS_AFTER: Duration = Duration::from_secs(60);
-/// Free space that a compaction always leaves. RocksDB allocates 18 MB at once for each output file of a small
-/// store.
+/// Free space that a compaction always leaves. RocksDB allocates 18 MB at once for each output file of a
+/// small store.
 const FLOOR_BYTES_MIN: u64 = 32 << 20;
 
 /// Chooses the ranges to compact.
@@ -87,8 +88,8 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     }
 }
 
-/// Returns the free space that a compaction must leave, or `None` if even the flush before it might not. If possible,
-/// that is the last quarter of the reserve, below which the store would refuse all writes.
+/// Returns the free space that a compaction must leave, or `None` if even the flush before it might not. If
+/// possible, that is the last quarter of the reserve, below which the store would refuse all writes.
 fn floor_bytes(ctx: &StoreContext) -> Option<u64> {
     let disk = DiskSpace::of(ctx.engine.dir()).ok()?;
     let free = disk.available_bytes.saturating_sub(ctx.engine.memtable_bytes());

@@ -17,7 +17,8 @@ use crate::storage::snapshot::SnapshotFiles;
 use crate::storage::{destroyed_ranges, epoch_history};
 use crate::{keys, repair, threads};
 
-/// Maximum number of checksums that wait to be computed. Each pins an engine snapshot, so further ones are skipped.
+/// Maximum number of checksums that wait to be computed. Each pins an engine snapshot, so further checksums
+/// are skipped.
 const QUEUED_CHECKSUMS_MAX: usize = 8;
 
 /// The state of the region worker thread.
@@ -111,8 +112,8 @@ pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()>
     replace_data(engine, task, Some(&files))
 }
 
-/// Gives a region the state of a snapshot whose files are lost, with a gap instead of its data. Its log is intact, so the
-/// replica can vote until it is replaced.
+/// Gives a region the state of a snapshot whose files are lost, with a gap instead of its data. Its log is
+/// intact, so the replica can vote until it is replaced.
 pub(crate) fn apply_lost_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()> {
     replace_data(engine, task, None)
 }

@@ -1,8 +1,8 @@
-//! Repair worker: finds the [broken replicas](crate::repair) for the store heartbeats, destroys the fenced ones
-//! that have left their regions, and deletes the kept files afterwards.
+//! Repair worker: finds the [broken replicas](crate::repair) for the store heartbeats, destroys the fenced
+//! replicas that have left their regions, and deletes the kept files afterwards.
 //!
-//! Each pass compares all of PD's regions with the local ones, because a store that has lost state does not know which
-//! replicas it should have. PD's records may be out of date, which only delays the repair.
+//! Each pass compares all of PD's regions with the local regions, because a store that has lost state does
+//! not know which replicas it should have. PD's records may be out of date, which only delays the repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -167,7 +167,7 @@ fn local_replicas(ctx: &StoreContext) -> rutile_kv_engine::Result<BTreeMap<Regio
     Ok(replicas)
 }
 
-/// Returns the broken ones among the peers that PD knows on a store.
+/// Returns the peers that PD lists for a store and that are broken there.
 fn find_broken(
     store_id: StoreId,
     peer_floor: u64,
@@ -201,16 +201,17 @@ fn ends_before(a: &Region, b: &Region) -> bool {
     !a.end_key.is_empty() && a.end_key <= b.start_key
 }
 
-/// Returns the number of voters that a region has again once its broken replica is replaced. An even number above two
-/// may include an extra one, which is not replaced.
+/// Returns the number of voters that a region has again once its broken replica is replaced. An even number
+/// above two may include an extra one, which is not replaced.
 fn voters_to_restore(region: &Region) -> usize {
     let roles = region.peers.iter().map(|peer| peer.role());
     let voters = roles.filter(|role| matches!(role, PeerRole::Voter | PeerRole::DemotingVoter)).count();
     if voters > 2 { (voters - 1) | 1 } else { voters }
 }
 
-/// Returns whether PD still knows a region, or one that has taken its keys is on other stores and not broken on this one.
-/// A merge alone proves nothing: all stores may be copies from before it, and a recovery then needs the source.
+/// Returns whether PD still knows `region`, or another region has taken over its keys. That other region must
+/// have a peer on another store, and must not be broken on this store. A merge alone proves nothing: all
+/// stores may be copies from before it, and a recovery then needs the source.
 fn is_succeeded(
     store_id: StoreId,
     region: &Region,
@@ -226,7 +227,8 @@ fn is_succeeded(
         })
 }
 
-/// Returns the message that destroys a fenced replica, if PD shows that it has been removed or its region merged.
+/// Returns the message that destroys a fenced replica, if PD shows that it has been removed or its region
+/// merged.
 fn tombstone_for(
     store_id: StoreId,
     replica: &LocalReplica,
@@ -245,7 +247,8 @@ fn tombstone_for(
     if !listing.is_complete || successors.any(|other| epoch(other).version <= own.version) {
         return None;
     }
-    // A target that can still absorb the replica from its log must do so, or get a snapshot, before the data is deleted.
+    // A target that can still absorb the replica from its log must do so, or get a snapshot, before the data
+    // is deleted.
     let may_absorb = |expected: &&Region| {
         local.get(&expected.id()).is_some_and(|target| {
             let actual = epoch(&target.region);

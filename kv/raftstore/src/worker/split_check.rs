@@ -1,14 +1,17 @@
 //! Split checker: splits regions that have grown too large.
 //!
 //! The bytes written since the last check are an upper bound on a region's growth. Only when that bound
-//! exceeds the maximum is the region scanned to measure it and find split keys. The bound counts a transactional write two or
-//! three times, so a region that turns out to be close to the maximum is split at once instead of being scanned again and again.
+//! exceeds the maximum is the region scanned to measure it and find split keys. The bound counts a
+//! transactional write two or three times, so a region that turns out to be close to the maximum is split at
+//! once instead of being scanned again and again.
 //!
-//! The scan of a large region reads only samples. After each one it skips a part that takes several times as much space in
-//! the files, and assumes the same compression there. An error only affects the sizes of the resulting regions.
+//! The scan of a large region reads only samples. After each sample it skips a part that takes several times
+//! as much space in the files, and assumes the same compression there. An error only affects the sizes of the
+//! resulting regions.
 //!
-//! Splits go by *weight*: the size, in which deleted keys count for a fraction. A scan skips those keys but not their regions,
-//! so the retained history of a queue table would otherwise cost each of its readers a growing number of requests.
+//! Splits go by *weight*: the size, in which deleted keys count for a fraction. A scan skips those keys but
+//! not their regions, so the retained history of a queue table would otherwise cost each of its readers a
+//! growing number of requests.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,7 +37,8 @@ const FOREGROUND_SCAN_BYTES_MAX: u64 = 16 << 20;
 /// The ratio of the split size to the size of a sample.
 const SAMPLE_DIVISOR: u64 = 256;
 
-/// The smallest sample, which spans enough blocks to tell its size in the files. Smaller regions are read in full.
+/// The smallest sample, which spans enough blocks to tell its size in the files. Smaller regions are read in
+/// full.
 fn sample_bytes_min() -> u64 {
     if in_unit_tests!() { 64 << 10 } else { 256 << 10 }
 }
@@ -211,8 +215,9 @@ fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Resul
     Ok(Measurement { size_bytes: size, weight, keys })
 }
 
-/// Returns a data key between `start` and `end`, and the size of the files from `start` to it, which is close to
-/// `bytes_max` but not larger. The last part of a range is never skipped, because appended data is in no file yet.
+/// Returns a data key between `start` and `end`, and the size of the files from `start` to it, which is close
+/// to `bytes_max` but not larger. The last part of a range is never skipped, because appended data is in no
+/// file yet.
 fn skip_target(engine: &Engine, start: &[u8], end: &[u8], bytes_max: u64) -> Option<(Vec<u8>, u64)> {
     if bytes_max == 0 || engine.approximate_size_bytes(start, end) <= bytes_max {
         return None;

@@ -6,8 +6,8 @@
 //! | From [`STALL_SUSPECTED`] | Makes the idle store threads write too, so that all regions fail over together |
 //! | From [`STALL`] | Wakes the followers of hibernating regions, so that they miss their leader |
 //!
-//! This is safe: the leader could have sent the same messages before the stall, so they are indistinguishable from
-//! delayed ones.
+//! This is safe: the leader could have sent the same messages before the stall, so they are indistinguishable
+//! from delayed messages.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,7 +26,8 @@ use crate::registry::RegionHandle;
 const MASKED_ELECTION_TIMEOUTS_MAX: u32 = 3;
 /// Interval at which the disk is probed, so that an idle store notices that it hangs.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// Longest time after a stall in which no TTL expires. It exceeds the interval between a transaction's heartbeats.
+/// Longest time after a stall in which no TTL expires. It exceeds the interval between a transaction's
+/// heartbeats.
 const GRACE_MAX: Duration = Duration::from_secs(15);
 /// Number of wake-up messages that are sent at once. The transport's queues hold several times as many.
 const WAKE_BATCH_MAX: usize = 1024;
@@ -67,8 +68,8 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     }
 }
 
-/// Makes each store thread that is between two rounds sync a write. That round starts now, because the thread may be
-/// blocked in a read already.
+/// Makes each store thread that is between two rounds sync a write. That round starts now, because the thread
+/// may be blocked in a read already.
 fn probe(ctx: &StoreContext) {
     if !ctx.disk.has_space(true) {
         return;
@@ -97,7 +98,8 @@ fn send_heartbeats(ctx: &StoreContext, interval: Duration) {
     ctx.transport.flush();
 }
 
-/// Wakes the followers of the hibernating leaders. If a message is lost, the first request to that follower wakes it.
+/// Wakes the followers of the hibernating leaders. If a message is lost, the first request to that follower
+/// wakes it.
 async fn wake_followers(ctx: &StoreContext) {
     let messages = to_followers(ctx, Message::default(), |handle| handle.hibernating.load(Ordering::Acquire));
     for batch in messages.chunks(WAKE_BATCH_MAX) {
@@ -111,7 +113,8 @@ async fn wake_followers(ctx: &StoreContext) {
     }
 }
 
-/// Addresses a copy of `message` to each follower of the regions that this store leads and that pass `filter`.
+/// Addresses a copy of `message` to each follower of the regions that this store leads and that pass
+/// `filter`.
 fn to_followers(
     ctx: &StoreContext,
     mut message: Message,

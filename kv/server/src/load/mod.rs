@@ -1,7 +1,8 @@
-//! Load measurement: after each window, tells PD the load of the hot regions that this store leads, and where they could
-//! be split. PD decides what to split and to move.
+//! Load measurement: after each window, tells PD the load of the hot regions that this store leads, and where
+//! they could be split. PD decides what to split and to move.
 //!
-//! The amount of load comes from the regions' exact counters, and its distribution within a region from sampled requests.
+//! The amount of load comes from the regions' exact counters, and its distribution within a region from
+//! sampled requests.
 
 mod profile;
 
@@ -27,8 +28,8 @@ const HOT_LOAD_MIN: u64 = 200;
 const REPORTS_MAX: usize = 128;
 /// Maximum number of regions whose samples are analyzed per window.
 const PROFILES_MAX: usize = 16;
-/// Number of consecutive windows for which a store must be busy to offer split keys. That outlasts a burst, and gives PD
-/// the time to notice that one node sends most requests.
+/// Number of consecutive windows for which a store must be busy to offer split keys. That outlasts a burst,
+/// and gives PD the time to notice that one node sends most requests.
 const BUSY_WINDOWS_MIN: u32 = 3;
 
 /// Reports the hot regions after each window, until `stop` is set.
@@ -82,7 +83,8 @@ impl Meter {
         self.starts.get(&traffic.region.id()).filter(|(start, _)| state(start) == state(traffic))
     }
 
-    /// Starts to measure the regions that are new or have changed, so that they need not wait for the next window.
+    /// Starts to measure the regions that are new or have changed, so that they need not wait for the next
+    /// window.
     fn start_new(&mut self, all: Vec<Traffic>, now: Instant) {
         for traffic in all {
             if self.start_of(&traffic).is_none() {

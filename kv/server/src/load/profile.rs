@@ -1,8 +1,8 @@
 //! The distribution of a region's load over its keys, estimated from sampled requests.
 //!
-//! A key is offered for a split only if it divides the load in the same way in both halves of the window. None is offered
-//! among the SQL layer's own records, inside a table with few accessed keys, or among keys that are written in ascending
-//! order, where all further load would go to the last piece.
+//! A key is offered for a split only if it divides the load in the same way in both halves of the window.
+//! None is offered among the SQL layer's own records, inside a table with few accessed keys, or among keys
+//! that are written in ascending order, where all further load would go to the last piece.
 
 use std::time::Duration;
 
@@ -24,17 +24,21 @@ const INDEX_PREFIX_BYTES: usize = 19;
 const WRITTEN_KEY_LOAD: f64 = 4.0;
 /// Number of samples below which they say too little.
 const SAMPLES_MIN: usize = 48;
-/// Requests per second below which a region is not split. So few are those of a bulk operation.
+/// Requests per second below which a region is not split. A high load from so few requests comes from a bulk
+/// operation.
 const REQUEST_RATE_MIN: f64 = 50.0;
 /// Number of distinct sampled keys below which a table is not divided.
 const TABLE_KEYS_MIN: usize = 32;
-/// Maximum difference between the shares of the load that precede a split key in the two halves of the window.
+/// Maximum difference between the shares of the load that precede a split key in the two halves of the
+/// window.
 const DRIFT_MAX: f64 = 0.15;
 /// Number of equal parts of the load, for each of which the best split key is offered.
 const PARTS: f64 = 64.0;
-/// Distance up to which row ids may come from the ranges that several SQL servers have reserved at the same time.
+/// Distance up to which row ids may come from the ranges that several SQL servers have reserved at the same
+/// time.
 const RESERVED_IDS_SPAN_MAX: u64 = 1 << 20;
-/// Load from which a table's rows or an index are reported. It is low, so that the reports also show a load that is spread.
+/// Load from which a table's rows or an index are reported. It is low, so that the reports also show a load
+/// that is spread.
 const HOT_SPOT_LOAD_MIN: f64 = 200.0;
 
 /// One sampled key.
@@ -51,15 +55,16 @@ struct Access<'a> {
 pub(super) struct Profile<'a> {
     /// In key order.
     accesses: Vec<Access<'a>>,
-    /// The first key of each write request with its load, and the last key with the negated load, in key order.
+    /// The first key of each write request with its load, and the last key with the negated load, in key
+    /// order.
     span_ends: Vec<(&'a [u8], f64)>,
     sampled_requests: usize,
     request_rate: f64,
 }
 
 impl<'a> Profile<'a> {
-    /// Selects a region's part of the `requests` of one window. Returns `None` if there are too few, or if its bounds are
-    /// not transactional keys.
+    /// Selects a region's part of the `requests` of one window. Returns `None` if there are too few, or if
+    /// its bounds are not transactional keys.
     pub(super) fn of_region(
         region: &Region,
         requests: &'a [SampledRequest],
@@ -143,7 +148,8 @@ impl<'a> Profile<'a> {
         best.cloned().collect()
     }
 
-    /// Returns the indexes of the accesses before which a split is allowed, and whether each begins another table.
+    /// Returns the indexes of the accesses before which a split is allowed, and whether each begins another
+    /// table.
     fn boundaries(&self) -> Vec<(usize, bool)> {
         let mut boundaries = Vec::new();
         let mut index = 0;
@@ -213,7 +219,8 @@ fn range_prefix(key: &[u8]) -> &[u8] {
     key.get(..length).filter(|_| key.starts_with(reserved::TABLES)).unwrap_or_default()
 }
 
-/// Returns whether most of the load of some accesses, in key order, is that of writes whose keys ascend with time.
+/// Returns whether most of the load of some accesses, in key order, comes from writes whose keys ascend with
+/// time.
 fn is_appended_to(accesses: &[Access<'_>]) -> bool {
     let mut writes: Vec<&Access<'_>> = accesses.iter().filter(|access| access.is_write).collect();
     let write_load: f64 = writes.iter().map(|write| write.load).sum();
@@ -236,7 +243,8 @@ fn is_appended_to(accesses: &[Access<'_>]) -> bool {
     if late.iter().filter(|write| write.key > highest).count() * 2 >= third {
         return true;
     }
-    // If each server ascends in its own range of ids, early and late keys form a few runs instead of alternating.
+    // If each server ascends in its own range of ids, early and late keys form a few runs instead of
+    // alternating.
     let mut keys: Vec<(&[u8], bool)> = early.iter().map(|write| (write.key, false)).collect();
     keys.extend(late.iter().map(|write| (write.key, true)));
     keys.sort_unstable();

@@ -12,10 +12,11 @@ use rutile_proto::raft_serverpb::StoreIdent;
 use super::plan::{Plan, PlannedRange};
 use super::report::{RegionLog, Replica, StoreReport};
 
-/// Replaces the regions that `report` describes by the store's ranges in the plan, and deletes all other data.
+/// Replaces the regions that `report` describes by the store's ranges in the plan, and deletes all other
+/// data.
 ///
-/// The log gets the new cluster ID first, and the engine in the last batch, which is the commit point. In between, the
-/// two differ, so the store cannot start.
+/// The log gets the new cluster ID first, and the engine in the last batch, which is the commit point. In
+/// between, the two differ, so the store cannot start.
 pub(super) fn replace_regions(
     engine: &Engine,
     log: &RaftLog,
@@ -66,8 +67,8 @@ pub(super) fn remove_old_logs(log: &RaftLog, plan: &Plan) -> Result<()> {
     if batch.is_empty() { Ok(()) } else { log.write(&mut batch, true) }
 }
 
-/// Applies the data changes in the usable tail of a replica's log. The apply state stays as it is, so this can be
-/// repeated. Membership changes are ignored, because one could remove the last replica.
+/// Applies the data changes in the usable tail of a replica's log. The apply state stays as it is, so this
+/// can be repeated. Membership changes are ignored, because one could remove the last replica.
 fn apply_tail(engine: &Engine, log: &RaftLog, replica: &Replica) -> Result<()> {
     let log = RegionLog::open(log, replica.region_id)?;
     for entry in log.entries(replica.applied_index + 1..=replica.usable().index) {

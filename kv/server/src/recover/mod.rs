@@ -1,14 +1,15 @@
-//! Offline recovery of the surviving stores after regions have permanently lost their quorum, modelled on CockroachDB's
-//! `debug recover`.
+//! Offline recovery of the surviving stores after regions have permanently lost their quorum, modelled on
+//! CockroachDB's `debug recover`.
 //!
 //! 1. Each stopped survivor applies what it knows to be committed, and describes its replicas in a [`StoreReport`].
 //! 2. [`Plan::new`] compares the reports, and cuts the key space into ranges with one successor each.
 //! 3. Each survivor replaces all its regions by the ranges that the plan gives it.
 //!
-//! The plan is about keys rather than region IDs, so the survivors may disagree about splits, merges and members.
+//! The plan is about keys rather than region IDs, so the survivors may disagree about splits, merges and
+//! members.
 //!
-//! Invariant: each key belongs to one new region, whose peers start with the same data and empty logs, as after a
-//! split. No store runs with the regions of one timeline under the cluster ID of another.
+//! Invariant: each key belongs to one new region, whose peers start with the same data and empty logs, as
+//! after a split. No store runs with the regions of one timeline under the cluster ID of another.
 
 mod apply;
 mod plan;
@@ -40,7 +41,8 @@ use crate::Error;
 use crate::config::Config;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time without progress after which a merge or an ingestion is taken to need data that only other stores have.
+/// Time without progress after which a merge or an ingestion is taken to need data that only other stores
+/// have.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The locked and opened data directory of a store that is not running.
@@ -51,7 +53,8 @@ pub struct StoppedStore {
 }
 
 impl StoppedStore {
-    /// Opens a data directory, salvages damaged files and applies the committed entries, as any start of the store would.
+    /// Opens a data directory, salvages damaged files and applies the committed entries, as any start of the
+    /// store would.
     ///
     /// # Errors
     ///
@@ -87,8 +90,8 @@ impl StoppedStore {
         &self.report
     }
 
-    /// Returns the transactional keys with this prefix and their newest applied values, ignoring locks. Returns none if
-    /// some of them are lost.
+    /// Returns the transactional keys with this prefix and their newest applied values, ignoring locks.
+    /// Returns none if some of them are lost.
     ///
     /// # Errors
     ///
@@ -134,8 +137,8 @@ impl StoppedStore {
         Ok(())
     }
 
-    /// Replaces the store's regions as a plan says, unless that has been done, and closes the store. If this is
-    /// interrupted, the store may refuse to start until it is repeated.
+    /// Replaces the store's regions as a plan says, unless that has been done, and closes the store. If this
+    /// is interrupted, the store may refuse to start until it is repeated.
     ///
     /// # Errors
     ///
@@ -188,8 +191,8 @@ async fn apply_committed(
     engine.flush()
 }
 
-/// Waits until no committed entry is left, or only entries that are blocked. There is no other timeout, so a slow
-/// machine loses nothing.
+/// Waits until no committed entry is left, or only entries that are blocked. There is no other timeout, so a
+/// slow machine loses nothing.
 async fn wait_until_applied(
     engine: &Engine,
     log: &RaftLog,
@@ -218,8 +221,8 @@ async fn wait_until_applied(
     }
 }
 
-/// Returns the regions that have committed entries to apply, each with the index of the next one. A fenced replica
-/// applies none, so its committed entries are part of its tail.
+/// Returns the regions that have committed entries to apply, each with the index of its next entry. A fenced
+/// replica applies none, so its committed entries are part of its tail.
 fn pending_entries(
     engine: &Engine,
     log: &RaftLog,

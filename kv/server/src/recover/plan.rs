@@ -49,7 +49,7 @@ pub struct PlannedRange {
 /// The regions of a new timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// The cluster's former IDs, followed by its new one.
+    /// The cluster's former IDs, followed by its new ID.
     pub cluster_ids: Vec<u64>,
     /// The smallest ID of a new region or peer.
     pub(super) first_id: u64,
@@ -71,14 +71,15 @@ struct Survivor<'a> {
 }
 
 impl Survivor<'_> {
-    /// Returns the order of preference among the replicas that hold a key. The version comes before the log, because the
-    /// logs of different regions cannot be compared, and a higher version has a split or merge that a lower one lacks.
+    /// Returns the order of preference among the replicas that hold a key. The version comes before the log,
+    /// because the logs of different regions cannot be compared, and a higher version has a split or merge
+    /// that a lower one lacks.
     fn rank(&self) -> (u64, LogPosition, bool, Reverse<StoreId>) {
         (self.replica.version, self.replica.usable(), !self.replica.has_gap, Reverse(self.store.store_id))
     }
 
-    /// Returns whether this replica is on another store than the successor, and holds the same data. Different
-    /// recoveries can give a region the same ID and log, so the timelines must be equal too.
+    /// Returns whether this replica is on another store than the successor, and holds the same data.
+    /// Different recoveries can give a region the same ID and log, so the timelines must be equal too.
     fn is_copy_of(&self, successor: &Survivor<'_>) -> bool {
         self.store.store_id != successor.store.store_id
             && self.store.cluster_ids == successor.store.cluster_ids
@@ -87,8 +88,8 @@ impl Survivor<'_> {
 }
 
 impl Plan {
-    /// Plans the recovery of the stores that `reports` describe. `known_ids` are the cluster's IDs according to PD,
-    /// with the current one last. The new regions and peers are numbered from `first_id`.
+    /// Plans the recovery of the stores that `reports` describe. `known_ids` are the cluster's IDs according
+    /// to PD, with the current one last. The new regions and peers are numbered from `first_id`.
     #[must_use]
     pub fn new(reports: Vec<StoreReport>, known_ids: &[u64], new_cluster_id: u64, first_id: u64) -> Plan {
         let is_one_timeline = reports.iter().all(|store| store.cluster_ids.last() == known_ids.last());
@@ -121,7 +122,8 @@ impl Plan {
         self.ranges.iter().map(|range| range.newest_commit).max().unwrap_or_default()
     }
 
-    /// Returns the ranges that overlap `[start, end)`, which is in PD form and not empty. An empty `end` is unbounded.
+    /// Returns the ranges that overlap `[start, end)`, which is in PD form and not empty. An empty `end` is
+    /// unbounded.
     #[must_use]
     pub fn overlapping(&self, start: &[u8], end: &[u8]) -> &[PlannedRange] {
         let first = self.ranges.partition_point(|range| range.start.as_slice() <= start).saturating_sub(1);
@@ -206,7 +208,8 @@ fn plan_ranges(
     ranges
 }
 
-/// Cuts the key space where the best replica changes. Returns the start of each piece, with that replica's index.
+/// Cuts the key space where the best replica changes. Returns the start of each piece, with that replica's
+/// index.
 fn choose_successors<'a>(survivors: &[Survivor<'a>]) -> Vec<(&'a [u8], Option<usize>)> {
     let mut bounds: BTreeSet<&'a [u8]> = BTreeSet::from([UNBOUNDED]);
     for survivor in survivors {
@@ -227,8 +230,8 @@ fn choose_successors<'a>(survivors: &[Survivor<'a>]) -> Vec<(&'a [u8], Option<us
     pieces
 }
 
-/// Returns whether a replica provably has every committed entry of its region: each quorum includes one of the surviving
-/// `peers` that is neither fenced nor an old copy, and none of their logs is more up to date.
+/// Returns whether a replica provably has every committed entry of its region: each quorum includes one of
+/// the surviving `peers` that is neither fenced nor an old copy, and none of their logs is more up to date.
 fn has_all_writes(replica: &Replica, peers: &[Survivor<'_>]) -> bool {
     let meets_every_quorum = |voters: &Vec<PeerId>| {
         let intact = peers.iter().filter(|peer| !peer.store.is_outdated && !peer.replica.is_fenced);

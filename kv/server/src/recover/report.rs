@@ -1,7 +1,8 @@
 //! The description of a stopped store's replicas.
 //!
-//! The *tail* of a log is its entries after the applied index. Any of them may have been acknowledged, so the recovery
-//! applies them too, up to the first that needs another region or a missing file. That part of the log is *usable*.
+//! The *tail* of a log is its entries after the applied index. Any of them may have been acknowledged, so the
+//! recovery applies them too, up to the first that needs another region or a missing file. That part of the
+//! log is *usable*.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -33,13 +34,15 @@ pub struct StoreReport {
     pub cluster_ids: Vec<u64>,
     /// The largest ID of a store, region or peer that the store knows.
     pub last_id: u64,
-    /// Whether the directory is known to be an old copy, so that its replicas may lack entries that they acknowledged.
+    /// Whether the directory is known to be an old copy, so that its replicas may lack entries that they
+    /// acknowledged.
     pub is_outdated: bool,
     /// The replicas, ordered by region ID.
     pub replicas: Vec<Replica>,
 }
 
-/// The position of a log entry. As in an election, the log that ends at the greater position is more up to date.
+/// The position of a log entry. As in an election, the log that ends at the greater position is more up to
+/// date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogPosition {
     pub term: u64,
@@ -62,7 +65,8 @@ pub struct Replica {
     pub applied_index: u64,
     /// The end of the log.
     pub last: LogPosition,
-    /// The positions at which the replica has its final data, newest first, starting with the end of the usable log.
+    /// The positions at which the replica has its final data, newest first, starting with the end of the
+    /// usable log.
     pub positions: Vec<LogPosition>,
     /// Whether the region is merging, or its tail has a membership change.
     pub is_changing: bool,
@@ -81,8 +85,8 @@ impl Replica {
         self.positions.first().copied().unwrap_or_default()
     }
 
-    /// Returns whether two replicas of one timeline hold the same data, by Raft's log matching property. Their logs may
-    /// still differ, for example by the empty entry of a new leader.
+    /// Returns whether two replicas of one timeline hold the same data, by Raft's log matching property.
+    /// Their logs may still differ, for example by the empty entry of a new leader.
     pub(super) fn agrees_with(&self, other: &Replica) -> bool {
         (self.region_id, self.version) == (other.region_id, other.version)
             && self.positions.iter().any(|position| other.positions.contains(position))
@@ -254,7 +258,8 @@ impl<'a> RegionLog<'a> {
         Ok(entry.as_ref().map_or(self.truncated, position))
     }
 
-    /// Returns the positions from `index` back to the last entry that changes data, or to the start of the log.
+    /// Returns the positions from `index` back to the last entry that changes data, or to the start of the
+    /// log.
     fn positions_since_last_change(&self, index: u64) -> Result<Vec<LogPosition>> {
         let mut positions = Vec::new();
         for entry in self.entries_back_from(index) {
@@ -288,7 +293,8 @@ fn position(entry: &Entry) -> LogPosition {
     LogPosition { term: entry.term, index: entry.index }
 }
 
-/// Returns the timestamp at which a change commits a key of the SQL layer. Other keys can have arbitrary timestamps.
+/// Returns the timestamp at which a change commits a key of the SQL layer. Other keys can have arbitrary
+/// timestamps.
 fn sql_commit_ts(change: ModifyRef<'_>) -> Option<Timestamp> {
     let ModifyRef::Put(Cf::Write, key, value) = change else { return None };
     let is_commit = WriteRef::parse(value).is_ok_and(|write| write.write_type != WriteType::Rollback);

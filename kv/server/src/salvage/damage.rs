@@ -7,9 +7,9 @@
 //! | The Raft log | The replicas that have lost entries or votes are [fenced](super::log) |
 //! | A file of a snapshot or an import | It is set aside, so that its replica gets a gap or a snapshot |
 //!
-//! The salvage builds `db.new` and `raft.new`, and makes all its decisions before it replaces anything. The old
-//! directories move to `damaged/salvage-<number>`, and the first such move commits the replacement of both. After a crash
-//! at any point, the salvage is repeated on what is then in place.
+//! The salvage builds `db.new` and `raft.new`, and makes all its decisions before it replaces anything. The
+//! old directories move to `damaged/salvage-<number>`, and the first such move commits the replacement of
+//! both. After a crash at any point, the salvage is repeated on what is then in place.
 //!
 //! Invariant: the only store of a cluster accepts gaps, but gives up no replica.
 
@@ -34,13 +34,13 @@ pub(crate) const RECEIVED_DIRS: [&str; 2] = ["snap", "import"];
 /// Maximum number of salvages in one start. Each may reveal damage to another kind of file.
 const SALVAGES_MAX: usize = 3;
 
-/// Opens and verifies the files in a store's locked directory, and salvages them if they are damaged. Without `pd`, other
-/// stores are assumed to exist.
+/// Opens and verifies the files in a store's locked directory, and salvages them if they are damaged. Without
+/// `pd`, other stores are assumed to exist.
 ///
 /// # Errors
 ///
-/// Fails if the files cannot be opened or salvaged, if the only store of a cluster would lose a replica, or if PD cannot
-/// list the stores.
+/// Fails if the files cannot be opened or salvaged, if the only store of a cluster would lose a replica, or
+/// if PD cannot list the stores.
 pub async fn open(
     config: &Config,
     pd: Option<&dyn PdClient>,
@@ -92,7 +92,8 @@ fn open_unless_noted(config: &Config) -> Result<Option<(Engine, RaftLog)>> {
     Ok(Some((engine, RaftLog::open(&dir.join(LOG_DIR), &config.raft_log)?)))
 }
 
-/// Puts the new directories in place if an old one has been moved away, and removes them otherwise.
+/// Puts the new directories in place if an old directory has been moved away. Otherwise removes the new
+/// directories.
 fn finish_replacement(dir: &Path) -> Result<()> {
     // The log is the first to leave and the last to return, so a crash in between leaves the evidence.
     let names = [ENGINE_DIR, LOG_DIR];
@@ -164,7 +165,8 @@ fn salvage(config: &Config, has_other_stores: bool) -> std::result::Result<(), c
     Ok(remove_note(dir, DAMAGED_NOTE)?)
 }
 
-/// Builds the new directories for the damage that a note names, or for any in the SST files if it names nothing.
+/// Builds the new directories for the damage that a note names, or for any in the SST files if it names
+/// nothing.
 fn prepare(config: &Config, note: &str) -> Result<Changes> {
     let dir = &config.data_dir;
     let old_db = dir.join(ENGINE_DIR);
@@ -225,8 +227,8 @@ fn received_files_in(dir: &Path, note: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Returns the received files that are hard links of the SST files which a note names. A replay of the log would ingest
-/// them again.
+/// Returns the received files that are hard links of the SST files which a note names. A replay of the log
+/// would ingest them again.
 fn ingested_sources(dir: &Path, note: &str) -> Vec<PathBuf> {
     let inode = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     let sst_inode = |number: u64| inode(&dir.join(ENGINE_DIR).join(format!("{number:06}.sst")));
@@ -242,7 +244,8 @@ fn ingested_sources(dir: &Path, note: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Ends the gaps between the store's replicas, which no repair would reach. A new replica clears its range first.
+/// Ends the gaps between the store's replicas, which no repair would reach. A new replica clears its range
+/// first.
 fn end_gaps_outside_replicas(engine: &Engine) -> Result<()> {
     let replicas =
         load_region_states(engine)?.into_values().filter(|state| state.kind != PeerState::Tombstone);

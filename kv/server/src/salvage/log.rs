@@ -1,4 +1,4 @@
-//! Copying what is usable of a damaged Raft log to a new one.
+//! Copies the usable parts of a damaged Raft log to a new log.
 //!
 //! | Damage | Fenced replicas |
 //! |---|---|
@@ -7,8 +7,8 @@
 //! | A log that does not contain its region's applied index | Its own, and all that have other peers, because the log or the data is old |
 //! | Anything else | All, except those without other peers after a clean shutdown |
 //!
-//! Invariant: in the new log, each replica can be loaded, and either is fenced or has all its votes and all entries after
-//! its applied index.
+//! Invariant: in the new log, each replica can be loaded, and either is fenced or has all its votes and all
+//! entries after its applied index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -42,8 +42,8 @@ enum LogLoss {
     Position,
 }
 
-/// Copies the log in `source` to the new directory `target`. Returns the regions that this has fenced; those that are not
-/// in the engine have only an ID.
+/// Copies the log in `source` to the new directory `target`. Returns the regions that the copy has fenced. A
+/// region that is not in the engine has only its ID set.
 pub(super) fn copy(
     (source, target): (&Path, &Path),
     config: &RaftLogConfig,
@@ -109,8 +109,8 @@ pub(super) fn copy(
     Ok(lost.into_iter().map(region).collect())
 }
 
-/// Gives the new directory `target` and an empty engine the identity of the log in `source`, and nothing else. The peer
-/// floor keeps the store from taking part in its former regions.
+/// Gives the new directory `target` and an empty engine the identity of the log in `source`, and nothing
+/// else. The peer floor keeps the store from taking part in its former regions.
 pub(super) fn start_afresh(
     (source, target): (&Path, &Path),
     config: &RaftLogConfig,
@@ -147,7 +147,8 @@ fn load_replicas(engine: &Engine) -> Result<(BTreeMap<RegionId, Replica>, BTreeS
     Ok((replicas, removed))
 }
 
-/// Copies a region's log up to its first unreadable entry. It starts at the applied index if it cannot start earlier.
+/// Copies a region's log up to its first unreadable entry. It starts at the applied index if it cannot start
+/// earlier.
 fn copy_region(
     old: &RaftLog,
     new: &RaftLog,

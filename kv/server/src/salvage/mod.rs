@@ -1,10 +1,11 @@
 //! Recovery of a starting store from lost state.
 //!
-//! A running store that finds such a loss only leaves a *note* in its directory, and restarts. The note is `OUTDATED` if
-//! the directory is an old copy, and `DAMAGED` if a file is corrupt. Each has one line per finding.
+//! A running store that finds such a loss only leaves a *note* in its directory, and restarts. The note is
+//! `OUTDATED` if the directory is an old copy, and `DAMAGED` if a file is corrupt. Each has one line per
+//! finding.
 //!
-//! A start also notices an old copy by its *generation*. The store syncs each new generation to its Raft log before it
-//! tells PD, so PD knows a higher one only if the directory has gone back in time.
+//! A start also notices an old copy by its *generation*. The store syncs each new generation to its Raft log
+//! before it tells PD, so PD knows a higher one only if the directory has gone back in time.
 
 mod damage;
 mod log;
@@ -47,7 +48,8 @@ pub fn record(dir: &Path, error: &Error) -> io::Result<()> {
     }
 }
 
-/// Tells the next start of the store in `dir`, if there is one, that any replica may have forgotten entries and votes.
+/// Tells the next start of the store in `dir`, if there is one, that any replica may have forgotten entries
+/// and votes.
 ///
 /// # Errors
 ///
@@ -83,8 +85,9 @@ fn remove_note(dir: &Path, name: &str) -> Result<(), Error> {
     }
 }
 
-/// Fences the replicas if `dir` is an old copy, gets a peer floor from PD if one is needed, and starts a generation.
-/// Returns that generation, with which the store must register. It must precede [`RaftStore::start`].
+/// Fences the replicas if `dir` is an old copy, gets a peer floor from PD if one is needed, and starts a
+/// generation. Returns that generation, with which the store must register. It must precede
+/// [`RaftStore::start`].
 ///
 /// # Errors
 ///
@@ -114,7 +117,8 @@ pub async fn start_generation(
             append_reason(dir, &error.to_string())?;
         }
     }
-    // PD's IDs only grow, so every peer that the store may have had is below the next one.
+    // PD's IDs only grow, so every peer that the store may have had has an ID below the next ID that PD
+    // allocates.
     let floor = if is_floor_pending || outdated.is_some() { Some(pd.alloc_ids(1).await?) } else { None };
     let mut batch = log.batch();
     let generation = own.max(known) + 1;
@@ -130,8 +134,8 @@ pub async fn start_generation(
     Ok(generation)
 }
 
-/// Returns the regions with a state or a log, except those in which no other store votes. An old copy cannot tell that
-/// by itself, because a region may have gained voters since.
+/// Returns the regions with a state or a log, except the regions in which no other store votes. An old copy
+/// of the directory has to ask PD about that, because a region may have gained voters since.
 async fn replaceable_replicas(
     engine: &Engine,
     log: &RaftLog,
@@ -159,7 +163,8 @@ async fn replaceable_replicas(
     Ok(replaceable)
 }
 
-/// Starts a new generation periodically, until `stop` is set. `meta` is what the store has registered with PD.
+/// Starts a new generation periodically, until `stop` is set. `meta` is what the store has registered with
+/// PD.
 pub(super) async fn raise_generations(
     raft: Arc<RaftStore>,
     pd: Arc<dyn PdClient>,
@@ -201,7 +206,8 @@ fn append_reason(dir: &Path, reason: &str) -> Result<(), Error> {
     written.and_then(|()| File::open(dir)?.sync_all()).map_err(|e| Error::io(&kept, &e))
 }
 
-/// Returns a line without the keys that RocksDB's errors can show. Paths stay, because a salvage looks for them.
+/// Returns a line without the keys that RocksDB's errors can show. Paths stay, because a salvage looks for
+/// them.
 fn redacted(line: &str) -> String {
     let redact = |word: &str| if word.contains('/') { word.to_owned() } else { redact::without_keys(word) };
     line.split(' ').map(redact).collect::<Vec<_>>().join(" ")

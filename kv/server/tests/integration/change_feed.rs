@@ -27,7 +27,8 @@ use crate::support::nodes::{TestNodes, put};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Answers for PD from the state of the nodes, and reads change feeds over gRPC. Counts the quiet subscriptions.
+/// Answers for PD from the state of the nodes, and reads change feeds over gRPC. Counts the quiet
+/// subscriptions.
 pub struct NodeTransport(pub Arc<TestNodes>, pub Arc<AtomicIsize>);
 
 macro_rules! dispatch_store {

@@ -1,5 +1,6 @@
-//! Tests with corrupted files. A store tolerates the damage that a crash can cause, and salvages other damage. If it has
-//! no other store to turn to, it refuses to give up a replica, and names the file. It never gives a wrong answer.
+//! Tests with corrupted files. A store tolerates the damage that a crash can cause, and salvages other
+//! damage. If it has no other store to turn to, it refuses to give up a replica, and names the file. It never
+//! gives a wrong answer.
 
 use std::fs;
 use std::path::{Path, PathBuf};

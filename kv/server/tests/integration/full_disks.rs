@@ -85,7 +85,8 @@ async fn leader_that_has_given_up_its_proposals_serves_no_reads() {
             let cache = Arc::new(IdleObserver);
             assert!(raft.set_record_observer(ctx.region_id(), Arc::<IdleObserver>::clone(&cache)));
             wait_until("the leader has a lease", || raft.check_cached_read(&ctx, &*cache).is_some()).await;
-            // Threads that have ended drop their proposals, as after a panic. Nothing else records that they are gone.
+            // Threads that have ended drop their proposals, as after a panic. Nothing else records that they
+            // are gone.
             raft.stop().await;
             let peers_version = raft.peers_version();
             let data = WriteData::new(vec![Modify::Put(Cf::Default, "k".into(), "w".into())]);

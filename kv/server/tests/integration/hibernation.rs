@@ -1,4 +1,5 @@
-//! Tests that a hibernating region keeps serving stale reads, and reports its progress and health, without being woken.
+//! Tests that a hibernating region keeps serving stale reads, and reports its progress and health, without
+//! being woken.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

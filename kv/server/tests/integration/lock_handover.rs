@@ -20,7 +20,8 @@ use crate::support::nodes::{TestNodes, put};
 const TTL_MS: u64 = 600_000;
 const RETRIES_MAX: usize = 3000;
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// The keys that [`Holder`] protects: its row lock, its shared lock, and a row and a gap in each half of its range.
+/// The keys that [`Holder`] protects: its row lock, its shared lock, and a row and a gap in each half of its
+/// range.
 const PROTECTED: [&str; 6] = ["a", "b", "d", "e", "n", "o"];
 
 /// Sends a request to the leader of `key` until `send` returns a response.

@@ -52,7 +52,8 @@ async fn write(client: &Client, key: &'static str, value: &'static str) {
     txn.commit().await.unwrap();
 }
 
-/// Begins a large transaction that overwrites `row` under a range lock. Its only key lock is in the first region.
+/// Begins a large transaction that overwrites `row` under a range lock. Its only key lock is in the first
+/// region.
 async fn overwrite_under_range_lock(client: &Client, row: &'static str) -> Transaction {
     write(client, row, "old").await;
     let txn = client.begin(TxnOptions { spill: Some(SpillConfig::tiny()), ..pessimistic() }).await.unwrap();

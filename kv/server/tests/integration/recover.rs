@@ -171,8 +171,9 @@ fn drop_messages(
     });
 }
 
-/// Starts to merge the keys below `m` into the others, and splits that target twice, so that its version could also
-/// stem from the merge. Only store 2 applies the split: store 0 skips it by a snapshot, and store 1 by the removal of its peer.
+/// Starts to merge the keys below `m` into the others, and splits that target twice, so that its version
+/// could also stem from the merge. Only store 2 applies the split: store 0 skips it by a snapshot, and store
+/// 1 by the removal of its peer.
 async fn skip_split_of_merge_target(cluster: &TestCluster) {
     let (_, source) = cluster.wait_leader(b"a").await;
     let (_, target) = cluster.wait_leader(b"z").await;

@@ -39,7 +39,8 @@ async fn new_leader_has_all_acknowledged_writes() {
     cluster.shutdown().await;
 }
 
-/// Requests a leader transfer to store `target`, which cannot take over, and checks that the next write is accepted.
+/// Requests a leader transfer to store `target`, which cannot take over, and checks that the next write is
+/// accepted.
 async fn check_transfer_blocks_no_write(cluster: &TestCluster, target: usize) {
     // On a busy machine, an election can spoil an attempt.
     for _ in 0..5 {

@@ -1,11 +1,11 @@
 //! A checker for list-append histories, after Elle (Kingsbury and Alvaro, VLDB 2020) and Adya's phenomena.
 //!
 //! The final list of a row is the order of its versions, and each element names its writer. That gives the
-//! write-write, write-read and read-write dependencies, and real time adds more. The dependencies must have no
-//! cycle.
+//! write-write, write-read and read-write dependencies, and real time adds more. The dependencies must have
+//! no cycle.
 //!
-//! The isolation levels differ in the nodes that a transaction contributes. Its appends and locking reads form
-//! one node, as under two-phase locking, and each of its snapshots forms another:
+//! The isolation levels differ in the nodes that a transaction contributes. Its appends and locking reads
+//! form one node, as under two-phase locking, and each of its snapshots forms another:
 //!
 //! | Level | Snapshots | Locked gaps | Result |
 //! |---|---|---|---|
@@ -13,12 +13,12 @@
 //! | REPEATABLE READ | One | Yes | Locking reads see no phantoms; plain reads allow write skew |
 //! | SERIALIZABLE | None | Yes | Strict serializability |
 //!
-//! Commit timestamps must not decrease along the dependencies, or a snapshot between them could see a cycle. An
-//! unlocked read of the newest version has no timestamp, so it is checked against the commits, but not against the
-//! snapshots or the commit timestamps.
+//! Commit timestamps must not decrease along the dependencies, or a snapshot between them could see a cycle.
+//! An unlocked read of the newest version has no timestamp, so it is checked against the commits, but not
+//! against the snapshots or the commit timestamps.
 //!
-//! A lock may protect other rows than its own, as a mutex does, which no dependency shows. So the checker also
-//! requires that committed transactions did not hold conflicting locks at the same time.
+//! A lock may protect other rows than its own, as a mutex does, which no dependency shows. So the checker
+//! also requires that committed transactions did not hold conflicting locks at the same time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -271,9 +271,9 @@ impl Checker<'_> {
         }
     }
 
-    /// Adds the dependencies of an index scan that did not return a row. The scan saw one of the versions that
-    /// lie outside `buckets` and may have been current in its interval, so only the dependencies that hold for
-    /// all of them are certain.
+    /// Adds the dependencies of an index scan that did not return a row. The scan saw one of the versions
+    /// that lie outside `buckets` and may have been current in its interval, so only the dependencies that
+    /// hold for all of them are certain.
     fn add_predicate_read(&mut self, reader: Node, row: Row, buckets: &[usize]) {
         let list = &self.rows[row];
         let interval = self.interval(reader);
@@ -294,8 +294,8 @@ impl Checker<'_> {
         self.report(AnomalyKind::Phantom, message, writers.into_iter().chain([reader.txn]));
     }
 
-    /// Reports conflicting locks that two committed transactions held at the same time. A foreign lock excludes only
-    /// by records, which the exclusive key locks of writers leave.
+    /// Reports conflicting locks that two committed transactions held at the same time. A foreign lock
+    /// excludes only by records, which the exclusive key locks of writers leave.
     fn check_exclusion(&mut self) {
         let history = self.history;
         let committed = (0..history.len()).filter(|txn| self.committed[*txn]);
@@ -322,7 +322,8 @@ impl Checker<'_> {
 
     /// Reports a path of dependencies along which the commit timestamp decreases.
     fn check_commit_order(&mut self, Graph { nodes, successors }: &Graph) {
-        // For each node, the largest commit timestamp that precedes it, and the last edge of the path from there.
+        // For each node, the largest commit timestamp that precedes it, and the last edge of the path from
+        // there.
         let mut bounds: Vec<Option<(Timestamp, usize, Dependency)>> = vec![None; nodes.len()];
         let history = self.history;
         let commit_ts =

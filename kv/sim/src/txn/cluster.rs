@@ -37,8 +37,8 @@ const SESSIONS_PER_CLIENT: usize = 3;
 const OBSERVER_ID: usize = 99;
 /// Number of steps in which the workload runs.
 const STEPS: u64 = 600;
-/// The simulated Raft tick is a tenth of the real one. The processes' clock runs faster by this factor, so that
-/// lock TTLs, backoffs and elections keep their proportions.
+/// The simulated Raft tick is a tenth of the real one. The processes' clock runs faster by this factor, so
+/// that lock TTLs, backoffs and elections keep their proportions.
 const TIME_SCALE: u64 = 10;
 /// A jump of the clock after which all locks have expired unless they are renewed.
 const LOCK_EXPIRY: Duration = Duration::from_secs(30);
@@ -52,7 +52,8 @@ pub(super) enum FaultMix {
     RegionChanges,
     /// Also frequent leader changes without preparation, which lose all locks of a region.
     LeaderChanges,
-    /// Also client crashes and pauses that outlast a lease, and throughout the run lost messages and late copies of earlier requests.
+    /// Also client crashes and pauses that outlast a lease, and throughout the run lost messages and late
+    /// copies of earlier requests.
     Messages,
     /// Also crashes and pauses of stores, pauses of clients, partitions and clock jumps.
     All,
@@ -397,7 +398,8 @@ impl Cluster {
         self.clock.advance(LOCK_EXPIRY);
     }
 
-    /// Moves the clock past the leases of dead and paused clients, but not past the TTL of their pessimistic locks.
+    /// Moves the clock past the leases of dead and paused clients, but not past the TTL of their pessimistic
+    /// locks.
     pub(super) fn expire_leases(&mut self) {
         self.run_until("PD is available", |cluster| cluster.network.pd_outage_ms() == 0);
         // The keeper counts only the time in which some server reaches it.

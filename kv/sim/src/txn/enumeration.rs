@@ -6,8 +6,8 @@
 //! | 1 | Each fault at each step of round 0 |
 //! | 2 | A schedule of round 1, and a second fault at each of its steps from the first fault on |
 //!
-//! A schedule has at most one event with rivals: directly after either fault, or at any step in place of the first.
-//! A round runs in a fixed random order, so that a limit leaves a uniform sample.
+//! A schedule has at most one event with rivals: directly after either fault, or at any step in place of the
+//! first. A round runs in a fixed random order, so that a limit leaves a uniform sample.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -94,7 +94,8 @@ fn run_batch(schedules: &[Schedule]) -> (Vec<Trial>, BTreeMap<String, u64>) {
     (trials, runner.cluster.network.counts())
 }
 
-/// Describes the failure of the last of some schedules, with a command that replays it: alone if it also fails alone.
+/// Describes the failure of the last of some schedules, with a command that replays it: alone if it also
+/// fails alone.
 fn describe_failure(schedules: &[Schedule], anomalies: &[Anomaly]) -> String {
     let last = &schedules[schedules.len() - 1..];
     let fails_alone = schedules.len() == 1 || !run_batch(last).0[0].anomalies.is_empty();
@@ -141,7 +142,8 @@ impl Enumeration {
         self.results.into_inner()
     }
 
-    /// Runs `len` schedules or until the deadline. Returns those that have passed, unless this is the last round.
+    /// Runs `len` schedules or until the deadline. Returns those that have passed, unless this is the last
+    /// round.
     fn run_round(
         &self,
         round: usize,

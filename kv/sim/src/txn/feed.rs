@@ -65,8 +65,8 @@ impl FeedLog {
         Ok(())
     }
 
-    /// Returns the first difference from the records. Garbage collection may have removed those up to `safe_point`,
-    /// but the old values still reveal a gap there.
+    /// Returns the first difference from the records. Garbage collection may have removed those up to
+    /// `safe_point`, but the old values still reveal a gap there.
     pub(super) fn compare(
         &self,
         records: &[Record],

@@ -18,7 +18,8 @@ pub(super) struct Interval {
 pub(super) enum ReadKind {
     /// A locking read. It is still current when its transaction commits.
     Locked,
-    /// A read from the snapshot that was taken in this interval. All reads from it are current at one instant.
+    /// A read from the snapshot that was taken in this interval. All reads from it are current at one
+    /// instant.
     Snapshot(Interval),
     /// A read of the newest version that leaves no lock. It is current at some instant of this interval.
     Latest(Interval),
@@ -37,7 +38,8 @@ pub(super) enum Observed {
 pub(super) enum LockKind {
     Key,
     Range,
-    /// A key lock of TiKV's protocol. If it is lost, it is still valid as long as its key has no newer record.
+    /// A key lock of TiKV's protocol. If it is lost, it is still valid as long as its key has no newer
+    /// record.
     Foreign,
 }
 

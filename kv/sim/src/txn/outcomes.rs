@@ -1,5 +1,5 @@
-//! The check that a transaction has one outcome: at its client, in every response that reports its status, in every
-//! request that acts on that status, and in the records of all its keys.
+//! The check that a transaction has one outcome: at its client, in every response that reports its status, in
+//! every request that acts on that status, and in the records of all its keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +49,8 @@ pub(super) struct Outcomes {
     verdicts: BTreeMap<Timestamp, BTreeMap<Verdict, String>>,
     /// The keys of all prewrite requests.
     keys: BTreeSet<Bytes>,
-    /// The shared locks of async commits, by start timestamp and key. A rollback of such a key only stops its prewrite.
+    /// The shared locks of async commits, by start timestamp and key. A rollback of such a key only stops its
+    /// prewrite.
     shared: BTreeSet<(u64, Bytes)>,
 }
 
@@ -100,7 +101,8 @@ impl Outcomes {
         self.verdicts.entry(start_ts).or_default().entry(verdict).or_insert_with(|| source.to_owned());
     }
 
-    /// Records a request before it runs, because it can take effect although its store crashes without a response.
+    /// Records a request before it runs, because it can take effect although its store crashes without a
+    /// response.
     pub(super) fn observe_request(&mut self, request: &StoreRequest) {
         if let StoreRequest::Prewrite(request) = request {
             self.keys.extend(request.mutations.iter().map(|mutation| mutation.key.clone()));
@@ -110,7 +112,8 @@ impl Outcomes {
         }
     }
 
-    /// Records a store's response. The status of a transaction up to `safe_point` may have been collected as garbage.
+    /// Records a store's response. The status of a transaction up to `safe_point` may have been collected as
+    /// garbage.
     pub(super) fn observe_response(
         &mut self,
         request: &StoreRequest,
@@ -125,7 +128,8 @@ impl Outcomes {
         }
     }
 
-    /// Returns whether a request asks a key with the shared lock of an async commit for the transaction's status.
+    /// Returns whether a request asks a key with the shared lock of an async commit for the transaction's
+    /// status.
     fn asks_shared_key(&self, start_ts: u64, request: &StoreRequest) -> bool {
         let is_shared = |key: &Bytes| self.shared.contains(&(start_ts, key.clone()));
         match request {
@@ -135,7 +139,8 @@ impl Outcomes {
         }
     }
 
-    /// Returns the transactions whose verdicts disagree, and fills in the commit timestamps that no client knows.
+    /// Returns the transactions whose verdicts disagree, and fills in the commit timestamps that no client
+    /// knows.
     pub(super) fn check(
         mut self,
         history: &mut [Txn],

@@ -1,7 +1,7 @@
 //! The commit paths: for each, a layout of regions and the transactions that take the path in it.
 //!
-//! Rows 1 to 3 exist. The index lies in the first region, so most writes also change keys there. Row 3 has no index
-//! entry.
+//! Rows 1 to 3 exist. The index lies in the first region, so most writes also change keys there. Row 3 has no
+//! index entry.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -113,8 +113,8 @@ pub(super) fn long_key() -> Bytes {
     [&KeySpace::Rows.key(0)[..], &[b'.'; 4 << 10]].concat().into()
 }
 
-/// A deadline that passes after the first prewrite request but can be extended, so that the other requests fall back
-/// to two-phase commit.
+/// A deadline that passes after the first prewrite request but can be extended, so that the other requests
+/// fall back to two-phase commit.
 #[derive(Default)]
 pub(super) struct PassingDeadline(AtomicBool);
 

@@ -1,5 +1,5 @@
-//! The recovery branches of the commit protocol, recognized by requests and their responses. A long enumeration
-//! must reach each of them.
+//! The recovery branches of the commit protocol, recognized by requests and their responses. A long
+//! enumeration must reach each of them.
 
 use rutile_client::{StoreRequest, StoreResponse};
 use rutile_proto::kvrpcpb::{

@@ -1,8 +1,8 @@
 //! Schedules: a commit path, and events at given steps of it.
 //!
-//! A step is one store request of the path's clients. Each client has one request in flight at a time. The request of a
-//! step is held back until the step's events are complete, and a last step without a request follows the path. The text
-//! `async:4=lose-response,5=split1,5=writers` names a path and three events.
+//! A step is one store request of the path's clients. Each client has one request in flight at a time. The
+//! request of a step is held back until the step's events are complete, and a last step without a request
+//! follows the path. The text `async:4=lose-response,5=split1,5=writers` names a path and three events.
 
 use std::fmt;
 use std::str::FromStr;
@@ -31,7 +31,8 @@ use crate::world::MS;
 const LOCK_WAIT: LockWait = LockWait::TimeoutMs(1_500);
 /// Number of simulation steps without a request after which a client has no background work left.
 const QUIET_STEPS: usize = 12;
-/// Number of simulation steps after which a path continues although a late request or a rival is still waiting.
+/// Number of simulation steps after which a path continues although a late request or a rival is still
+/// waiting.
 const EVENT_STEPS_MAX: usize = 60;
 /// Number of simulation steps after which a change to the regions is requested again.
 const RETRY_STEPS: usize = 25;
@@ -71,7 +72,8 @@ pub(super) enum EventKind {
     Restart,
     /// A region splits at a row.
     Split,
-    /// A split at a row enters the log just ahead of the request's write, which then fails. It is not enumerated.
+    /// A split at a row enters the log just ahead of the request's write, which then fails. It is not
+    /// enumerated.
     RacingSplit,
     /// The region that begins at a row is merged into the previous one.
     MergeLeft,
@@ -81,7 +83,8 @@ pub(super) enum EventKind {
     Readers,
     /// A rival runs the path's own transaction, and another finishes the XA branches.
     Twin,
-    /// For each row, a rival takes a shared lock and writes another row, and then a second rival writes the row.
+    /// For each row, a rival takes a shared lock and writes another row, and then a second rival writes the
+    /// row.
     Writers,
 }
 
@@ -138,7 +141,8 @@ impl Schedule {
         use EventKind::{MergeLeft, MergeRight, PdFailover, RacingSplit, Split, Transfer};
         let kinds = self.events.iter().map(|event| event.kind);
         let faults: Vec<EventKind> = kinds.filter(|kind| !RIVALS.contains(kind)).collect();
-        // After a PD failover, a second fault can hold up an async commit for so long that it counts as stalled.
+        // After a PD failover, a second fault can hold up an async commit for so long that it counts as
+        // stalled.
         faults != [PdFailover]
             && !faults
                 .iter()
@@ -224,7 +228,8 @@ pub(super) struct Trial {
     pub(super) has_committed: bool,
 }
 
-/// Runs one schedule after another on the same stores, which take much longer to start than a schedule to run.
+/// Runs one schedule after another on the same stores, which take much longer to start than a schedule to
+/// run.
 pub(super) struct Runner {
     pub(super) cluster: Cluster,
     boundaries: Vec<Row>,
@@ -344,7 +349,8 @@ impl Runner {
         }
     }
 
-    /// Returns the next request with the index of its client, or `None` if the clients have nothing left to do.
+    /// Returns the next request with the index of its client, or `None` if the clients have nothing left to
+    /// do.
     fn next_request(&mut self, path: &Path) -> Option<(usize, HeldRequest)> {
         let gates = &self.gates;
         let mut next = None;
@@ -375,7 +381,8 @@ impl Runner {
         false
     }
 
-    /// Applies an event at a step, whose request is from `client`. Events that do not fit the step have no effect.
+    /// Applies an event at a step, whose request is from `client`. Events that do not fit the step have no
+    /// effect.
     fn apply(&mut self, path: &'static Path, event: Event, client: Option<usize>, delivery: &mut Delivery) {
         let argument = usize::from(event.argument.unwrap_or(0));
         match (event.kind, client) {

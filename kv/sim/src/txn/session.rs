@@ -42,7 +42,8 @@ pub(super) struct Workload {
     pub(super) has_faults: bool,
     /// Whether the sessions should start no further transaction.
     pub(super) is_stopping: bool,
-    /// For each running session, a lower bound on the timestamps that it reads at. GC stays below all of them.
+    /// For each running session, a lower bound on the timestamps that it reads at. GC stays below all of
+    /// them.
     pub(super) read_ts_min: BTreeMap<usize, Timestamp>,
     pub(super) commits: u64,
     clock: u64,
@@ -128,7 +129,8 @@ impl Session {
         self.workload.lock().read_ts_min.remove(&self.id);
     }
 
-    /// Appends to the first row in an autocommit statement. All sessions do so at times, which forms pipelines.
+    /// Appends to the first row in an autocommit statement. All sessions do so at times, which forms
+    /// pipelines.
     async fn update_hot_row(&mut self) {
         let mut options = self.random_options(TxnMode::Pessimistic, true);
         // A pipeline needs several small, pipelined transactions in a row.
@@ -141,7 +143,8 @@ impl Session {
 
     /// Runs a transaction with only snapshot reads, of which followers serve many.
     async fn read_from_replicas(&mut self) {
-        // A follower is most likely to lag behind a new snapshot. The local one serves only a snapshot's later reads.
+        // A follower is most likely to lag behind a new snapshot. The local one serves only a snapshot's
+        // later reads.
         let (read_from, isolation) = if self.rng.random_bool(0.5) {
             (ReadFrom::Follower, Isolation::ReadCommitted)
         } else {
@@ -290,8 +293,9 @@ struct RunningTxn<'a> {
     /// The interval in which the start timestamp was allocated, unless the transaction is lazy.
     began: Interval,
     snapshot_taken: Option<Interval>,
-    /// The lists that the transaction has read under locks or written. Appends build on these rather than on a
-    /// later read, as an application does that computes a new value from the result of `SELECT … FOR SHARE`.
+    /// The lists that the transaction has read under locks or written. Appends build on these rather than on
+    /// a later read, as an application does that computes a new value from the result of
+    /// `SELECT … FOR SHARE`.
     known: BTreeMap<Row, List>,
     record: Txn,
 }
@@ -304,7 +308,8 @@ impl Drop for RunningTxn<'_> {
         if self.is_optimistic() && !record.is_writer() && (!self.lazy || record.outcome == Outcome::Committed)
         {
             let end = if self.lazy { record.commit.end } else { self.began.end };
-            // There is nothing to check at commit, so the locking reads are only reads at the start timestamp.
+            // There is nothing to check at commit, so the locking reads are only reads at the start
+            // timestamp.
             for op in &mut record.ops {
                 if let Op::Read(_, _, kind @ ReadKind::Locked) = op {
                     *kind = ReadKind::Snapshot(Interval { end, ..self.began });
@@ -399,8 +404,8 @@ impl RunningTxn<'_> {
         }
     }
 
-    /// Has the region of a locked row disturbed, and then lets another transaction try to write the row, or to
-    /// lock it and write another. Random faults and rivals alone would rarely coincide like this.
+    /// Has the region of a locked row disturbed, and then lets another transaction try to write the row, or
+    /// to lock it and write another. Random faults and rivals alone would rarely coincide like this.
     async fn contest(&mut self, row: Row) {
         self.session.workload.lock().contested_rows.push(row);
         sleep_ms(self.random(20..120) as u64).await;
@@ -485,7 +490,8 @@ impl RunningTxn<'_> {
             }
         };
         if self.session.workload.lock().has_faults {
-            // A prepared transaction may lose its range locks, so only key locks protect its reads until the commit.
+            // A prepared transaction may lose its range locks, so only key locks protect its reads until the
+            // commit.
             let keys = self.record.locks().filter(|lock| lock.kind == LockKind::Key).map(|lock| lock.row);
             let rows: Vec<Row> = keys.chain(self.record.appends().map(|(row, _)| row)).collect();
             self.record.ops.retain(|op| match op {
@@ -626,7 +632,8 @@ impl RunningTxn<'_> {
         self.txn.locker().lock_writes(wait).await
     }
 
-    /// A large `UPDATE`, which locks its rows as a whole range and postpones the locks of their index entries.
+    /// A large `UPDATE`, which locks its rows as a whole range and postpones the locks of their index
+    /// entries.
     async fn update_range(&mut self, wait: LockWait) -> Result<()> {
         let start = self.random(0..ROWS - 5);
         let rows = start..start + 6;
@@ -739,8 +746,8 @@ impl RunningTxn<'_> {
         Ok((view, ReadKind::Snapshot(taken)))
     }
 
-    /// Returns the snapshot, sometimes much later. It then needs old versions, and followers can serve it as a stale
-    /// read.
+    /// Returns the snapshot, sometimes much later. It then needs old versions, and followers can serve it as
+    /// a stale read.
     async fn aged_snapshot(&mut self) -> Result<(ReadView, ReadKind)> {
         let snapshot = self.snapshot().await?;
         if self.chance(0.1) {

@@ -1,8 +1,8 @@
 //! The table of the workload, with a secondary index.
 //!
-//! A row holds a list of unique elements and exists from its first append on. Most rows have one index entry, in
-//! the bucket of the last element, with a copy of the list. Their appends therefore delete one key and insert
-//! another, which exercises gap locks, while the rows keep the order of their versions.
+//! A row holds a list of unique elements and exists from its first append on. Most rows have one index entry,
+//! in the bucket of the last element, with a copy of the list. Their appends therefore delete one key and
+//! insert another, which exercises gap locks, while the rows keep the order of their versions.
 
 use std::ops::Range;
 
@@ -66,8 +66,8 @@ pub(super) fn index_key(row: Row, last: Element) -> Bytes {
     KeySpace::Index.key(bucket(last) * ROWS + row)
 }
 
-/// Encodes a list. Some rows are padded with zeros, which are not elements, so that their values need the long
-/// inline format or are too long to be stored inline.
+/// Encodes a list. Some rows are padded with zeros, which are not elements, so that their values need the
+/// long inline format or are too long to be stored inline.
 pub(super) fn encode(row: Row, list: &[Element]) -> Bytes {
     let padding = match row % 10 {
         0 => 256,

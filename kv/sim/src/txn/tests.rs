@@ -89,8 +89,8 @@ fn same_seed_gives_same_history() {
     }
 }
 
-/// Runs until a store has a write record of a row. The raftstores run ahead of the processes, so the request that has
-/// written the record is still unanswered.
+/// Runs until a store has a write record of a row. The raftstores run ahead of the processes, so the request
+/// that has written the record is still unanswered.
 fn run_until_stored(cluster: &mut Cluster, row: Row) {
     let key = data_key(&txn_pd_key(&KeySpace::Rows.key(row)));
     cluster.run_until("the row is stored", |cluster| {
@@ -168,8 +168,9 @@ fn detects_rollback_of_committed_secondary_keys() {
     assert_detected(Bug::RollBackCommitted, &[AnomalyKind::LostUpdate]);
 }
 
-/// A new leader would not know the successor's lock, so only a split makes the first commit fail alone. The commit and
-/// the successor's read must come before the split suspends the lease, which random faults almost never achieve.
+/// A new leader would not know the successor's lock, so only a split makes the first commit fail alone. The
+/// commit and the successor's read must come before the split suspends the lease, which random faults almost
+/// never achieve.
 #[test]
 #[cfg_attr(not(test_build), ignore = "needs the test build")]
 fn detects_commit_on_top_of_a_failed_pipelined_commit() {

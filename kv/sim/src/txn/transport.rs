@@ -1,5 +1,5 @@
-//! The client's transport in the simulation. It can also hold requests back, repeat them, and plant protocol bugs
-//! by altering messages.
+//! The client's transport in the simulation. It can also hold requests back, repeat them, and plant protocol
+//! bugs by altering messages.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -199,7 +199,8 @@ impl Transport for SimTransport {
         let subscribe = self.network.call_store(store, move |service| {
             Box::pin(async move { event_feed(service.scheduler(), request, false) })
         });
-        // A crash ends a store's streams in no particular order, so they are polled and never wake the client.
+        // A crash ends a store's streams in no particular order, so they are polled and never wake the
+        // client.
         let poll = |mut responses: BoxStream<'static, EventFeedResponse>| async move {
             loop {
                 sleep_ms(FEED_POLL_INTERVAL_MS).await;
@@ -308,8 +309,8 @@ impl Gate {
         self.in_flight.lock().strong_count() > 0
     }
 
-    /// Returns the oldest or the newest request for which the client still waits, once the previous one has been
-    /// answered.
+    /// Returns the oldest or the newest request for which the client still waits, once the previous one has
+    /// been answered.
     pub(super) fn next(&self, is_newest: bool) -> Option<HeldRequest> {
         let mut held = self.held.lock();
         held.retain(|held| !held.release.is_closed());

@@ -1,4 +1,5 @@
-//! XA branches: the steps of the SQL layer's resource manager, with a branch's record kept outside of the cluster.
+//! XA branches: the steps of the SQL layer's resource manager, with a branch's record kept outside of the
+//! cluster.
 
 use bytes::Bytes;
 use rutile_client::{PreparedTransaction, Result};
@@ -40,7 +41,8 @@ impl Branch {
     }
 }
 
-/// Records a branch for the transaction at `index` of the history, prepares it, and commits it or rolls it back.
+/// Records a branch for the transaction at `index` of the history, prepares it, and commits it or rolls it
+/// back.
 pub(super) async fn run_branch(
     session: &Session,
     index: usize,

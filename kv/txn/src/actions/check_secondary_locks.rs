@@ -1,8 +1,8 @@
 //! Checks whether an async-commit transaction prewrote its secondary keys. A key that was not prewritten is
 //! rolled back, so that it never will be.
 //!
-//! A committed shared lock whose marker has been replaced looks the same. The primary key is committed by then, and the
-//! caller takes the outcome from there.
+//! A committed shared lock whose marker has been replaced looks the same. The primary key is committed by
+//! then, and the caller takes the outcome from there.
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::LockInfo;

@@ -35,8 +35,8 @@ pub enum TxnStatus {
     Locked(LockInfo, Action),
 }
 
-/// Checks the primary key. Rolls back an expired transaction, or pushes the `min_commit_ts` of a live one. `max_ts` is
-/// the largest timestamp of any reader so far.
+/// Checks the primary key. Rolls back an expired transaction, or pushes the `min_commit_ts` of a live one.
+/// `max_ts` is the largest timestamp of any reader so far.
 ///
 /// # Errors
 ///
@@ -91,7 +91,8 @@ fn check_existing_lock(
         let now = if request.current_ts == Timestamp::MAX { caller } else { request.current_ts };
         lock.min_commit_ts = caller.next().max(now);
         if lock.txn_size >= LARGE_TXN_SIZE_MIN {
-            // Many readers meet a large transaction. One write serves all those that are queued on the latch.
+            // Many readers meet a large transaction. One write pushes the lock for all the readers that are
+            // queued on the latch.
             lock.min_commit_ts = lock.min_commit_ts.max(max_ts.next());
         }
         txn.update_lock(key, lock, found.in_memory);

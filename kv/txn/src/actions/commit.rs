@@ -59,8 +59,8 @@ pub fn commit_lock(
         let key = key.raw().clone();
         Error::CommitTsExpired { start_ts: lock.start_ts, commit_ts, key, min_commit_ts }
     };
-    // A late prewrite may have taken a shared lock again after its async commit, with a later `min_commit_ts`. It may also
-    // have fallen back to two-phase commit.
+    // A late prewrite may have taken a shared lock again after its async commit, with a later
+    // `min_commit_ts`. It may also have fallen back to two-phase commit.
     let is_exempt = lock.is_pessimistic() || (lock.shared && lock.primary != key.raw());
     if commit_ts < lock.min_commit_ts && !is_exempt {
         return Err(commit_ts_expired(lock.min_commit_ts));

@@ -28,7 +28,7 @@ pub struct KeyLockProps {
     /// The grant of new locks.
     pub grant: GrantId,
     pub for_update_ts: Timestamp,
-    /// Replicate the locks, as those of a prepared transaction.
+    /// Whether the locks are replicated instead of kept in memory, as a prepared transaction requires.
     pub durable: bool,
     /// Replicate new locks, to save memory.
     pub overflows: bool,
@@ -62,8 +62,8 @@ pub fn requested_mode(request: &lock_read_request::Key) -> LockMode {
 ///
 /// # Errors
 ///
-/// Fails with `LockLost`, `Committed`, `PessimisticLockRolledBack` or `LockTypeNotMatch`, or if storage cannot be
-/// read.
+/// Fails with `LockLost`, `Committed`, `PessimisticLockRolledBack` or `LockTypeNotMatch`, or if storage
+/// cannot be read.
 pub fn lock_key(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -101,7 +101,8 @@ pub fn lock_key(
         props.primary = key.raw().clone();
     }
     let mut lock = Lock::new(LockType::Pessimistic, props.primary.clone(), start_ts, props.ttl);
-    // Prewrite derives the commit timestamp from these, so it exceeds that of the version that was read.
+    // Prewrite derives the commit timestamp from these timestamps, so the commit is ordered after the version
+    // that was read.
     lock.for_update_ts = props.for_update_ts.max(newest_ts);
     lock.min_commit_ts = lock.for_update_ts.next();
     lock.shared = access != Access::Exclusive;

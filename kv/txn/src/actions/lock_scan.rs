@@ -217,7 +217,8 @@ pub fn lock_scan(
             outcome.lock_entries(props);
             if props.on_conflict != OnConflict::Skip {
                 if props.on_conflict == OnConflict::Wait && outcome.entries.is_empty() {
-                    // The victims of the blocker's insert retry at once, and would starve it by locking the gap again.
+                    // The victims of the blocker's insert retry at once, and would starve it by locking the
+                    // gap again.
                     let gap = outcome.rest.as_ref().and_then(|rest| props.split(rest, key.raw(), false).0);
                     let blocker = Timestamp(info.lock_version);
                     if gap.is_some_and(|gap| !reader.waiters().has_priority_in(blocker, &gap.encoded())) {

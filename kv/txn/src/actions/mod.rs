@@ -39,8 +39,9 @@ fn own_lock_and_conflict(
     Ok((locks.into_iter().find(|found| found.lock.start_ts == claim.start_ts), conflict))
 }
 
-/// Like [`CommandReader::find_lock`], but lets a record of the transaction take precedence over its lock, which is
-/// then removed. Only a late request for a pessimistic or shared lock can leave a lock next to a record.
+/// Like [`CommandReader::find_lock`], but lets a record of the transaction take precedence over its lock,
+/// which is then removed. Only a late request for a pessimistic or shared lock can leave a lock next to a
+/// record.
 fn find_undecided_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -59,7 +60,8 @@ fn find_undecided_lock(
     Ok(found)
 }
 
-/// Refuses a lock for a transaction that has a record on the key, with `Committed` or `PessimisticLockRolledBack`.
+/// Refuses a lock for a transaction that has a record on the key, with `Committed` or
+/// `PessimisticLockRolledBack`.
 fn check_undecided(reader: &mut CommandReader, key: &Key, start_ts: Timestamp) -> Result<()> {
     match own_status(reader, key, start_ts)? {
         Some(MissingLock::Committed(commit_ts)) => {

@@ -71,7 +71,7 @@ pub struct Mutation {
     pub expected_for_update_ts: Option<Timestamp>,
     /// The grant under which the transaction must still hold the key's lock, if it is set.
     pub grant: GrantId,
-    /// Whether another mutation of the request detects this one's write conflicts.
+    /// Whether another mutation of the request detects the write conflicts of this mutation.
     pub is_dependent: bool,
     /// The commit timestamp that the key's value must have, or zero if it must have no value.
     pub read_version: Option<Timestamp>,
@@ -148,7 +148,7 @@ pub fn prewrite(
     if let LockStatus::AlreadyPrewritten(min_commit_ts) = status {
         let was_two_phase = props.kind == CommitKind::Async && min_commit_ts.is_zero();
         if props.kind == CommitKind::OnePhase || was_two_phase {
-            // An earlier attempt prewrote the key for two-phase commit, so this one must fall back too.
+            // An earlier attempt prewrote the key for two-phase commit, so this attempt must fall back too.
             return Err(Error::CommitTsTooLarge { min_commit_ts });
         }
         return Ok(min_commit_ts);
@@ -177,7 +177,8 @@ fn lock_lost(props: &PrewriteProps, mutation: &Mutation) -> Error {
     Error::LockLost { start_ts: props.start_ts, key: mutation.key.raw().clone() }
 }
 
-/// Returns whether the other checks of a key could let a late request pass although its transaction has ended.
+/// Returns whether the other checks of a key could let a late request pass although its transaction has
+/// ended.
 fn may_miss_own_record(props: &PrewriteProps, mutation: &Mutation, has_checked_version: bool) -> bool {
     // Ending a transaction removes its lock, and a late lock request gets another grant.
     let is_still_locked = mutation.grant != GrantId::UNSET;
@@ -199,7 +200,8 @@ fn check_no_own_record(reader: &mut CommandReader, props: &PrewriteProps, key: &
     Err(conflict(props, key, commit_ts, props.start_ts, reason))
 }
 
-/// Fails with `WriteConflict` if the key has changed since an early read, even if that was before the start timestamp.
+/// Fails with `WriteConflict` if the key has changed since an early read, even if that was before the start
+/// timestamp.
 fn check_read_version(reader: &mut CommandReader, props: &PrewriteProps, mutation: &Mutation) -> Result<()> {
     let Some(expected) = mutation.read_version else { return Ok(()) };
     let (commit_ts, writer, exists) = match reader.visible_write(&mutation.key, Timestamp::MAX)? {
@@ -219,8 +221,8 @@ fn blocked_error(props: &PrewriteProps, mutation: &Mutation, mut conflict: LockI
         return pessimistic_lock_not_found(props, mutation.key.raw(), "another transaction holds the lock");
     }
     if props.is_pessimistic() && !conflict.unresolvable {
-        // A pessimistic transaction has already done its waiting. A zero TTL makes the client resolve the locks
-        // immediately.
+        // A pessimistic transaction has already done its waiting. A zero TTL makes the client resolve the
+        // locks immediately.
         conflict.lock_ttl = 0;
         conflict.shared_lock_infos.iter_mut().for_each(|info| info.lock_ttl = 0);
     }
@@ -263,7 +265,8 @@ fn pessimistic_lock_not_found(props: &PrewriteProps, key: &Bytes, reason: &'stat
     Error::PessimisticLockNotFound { start_ts: props.start_ts, key: key.clone(), reason }
 }
 
-/// Tolerates a lost lock of `PessimisticLock` if the key has no record since the transaction started, as TiKV does.
+/// Tolerates a lost lock of `PessimisticLock` if the key has no record since the transaction started, as TiKV
+/// does.
 fn amend_pessimistic_lock(
     reader: &mut CommandReader,
     props: &PrewriteProps,
@@ -351,8 +354,11 @@ fn check_newer_version(
     Ok(None)
 }
 
-/// Returns whether a derived commit timestamp could precede that of an exclusive lock which has left `write`. That is no
-/// write conflict for a shared lock, and an optimistic transaction has taken no lock that would order it afterwards.
+/// Returns whether this transaction could derive a commit timestamp below `commit_ts`, at which another
+/// transaction committed an exclusive lock and left the record `write`. Such a record is no write conflict
+/// for a shared lock, and an optimistic transaction has taken no lock that would order it after the other
+/// transaction. For example, with a `start_ts` of 10 and a `min_commit_ts` of 11, an async commit could get
+/// 11, although the exclusive lock was held until 15.
 fn may_precede_holder(props: &PrewriteProps, commit_ts: Timestamp, write: &Write) -> bool {
     let is_exclusive = write.write_type == WriteType::Lock && !write.is_shared_lock_record();
     let is_recent = commit_ts > props.start_ts.max(props.min_commit_ts);
@@ -486,8 +492,8 @@ fn write_lock(
     Ok(min_commit_ts)
 }
 
-/// Turns the locks of a one-phase commit into write records. Returns false if the primary key cannot get a record of
-/// its own at `commit_ts`, in which case the changes must be discarded.
+/// Turns the locks of a one-phase commit into write records. Returns false if the primary key cannot get a
+/// record of its own at `commit_ts`, in which case the changes must be discarded.
 ///
 /// # Errors
 ///

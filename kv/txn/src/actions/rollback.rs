@@ -136,7 +136,8 @@ pub fn recorded_status(
     })
 }
 
-/// Like [`recorded_status`], for callers that expect no record and will not write one. It seldom reads storage.
+/// Like [`recorded_status`], for callers that expect no record and will not write one. It seldom reads
+/// storage.
 ///
 /// # Errors
 ///
@@ -178,7 +179,7 @@ fn put_rollback(
     Ok(())
 }
 
-/// Removes the previous rollback record if it is unprotected, because the new one supersedes it.
+/// Removes the previous rollback record if it is unprotected, because the new rollback record supersedes it.
 fn collapse_previous(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,

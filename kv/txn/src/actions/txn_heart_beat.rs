@@ -7,8 +7,8 @@ use crate::error::{Error, Result};
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 
-/// Raises the TTL of the primary lock to `ttl` and returns the resulting TTL. It also raises `min_commit_ts`, except
-/// for async commit. Change feeds use that to copy the primary's `min_commit_ts` to a secondary lock.
+/// Raises the TTL of the primary lock to `ttl` and returns the resulting TTL. It also raises `min_commit_ts`,
+/// except for async commit. Change feeds use that to copy the primary's `min_commit_ts` to a secondary lock.
 ///
 /// # Errors
 ///

@@ -1,8 +1,8 @@
-//! Checks that a transaction has held its key locks without interruption, and that the versions it has read are
-//! committed.
+//! Checks that a transaction has held its key locks without interruption, and that the versions it has read
+//! are committed.
 //!
-//! A lost lock is never restored. Another transaction may have held the key meanwhile without leaving a record, for
-//! example under a range lock.
+//! A lost lock is never restored. Another transaction may have held the key meanwhile without leaving a
+//! record, for example under a range lock.
 
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::PendingVersion;
@@ -13,7 +13,8 @@ use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 use crate::mvcc::reader::TxnRecord;
 
-/// Returns whether a transaction's lock is the one that was granted as `grant`. Any lock matches an unset grant.
+/// Returns whether a transaction's lock is the one that was granted as `grant`. Any lock matches an unset
+/// grant.
 #[must_use]
 pub fn is_granted(lock: &Lock, grant: GrantId) -> bool {
     grant == GrantId::UNSET || lock.grant == grant
@@ -31,12 +32,13 @@ pub fn validate_key(reader: &CommandReader, key: &Key, start_ts: Timestamp, gran
     }
 }
 
-/// Checks that the pending versions which transaction `start_ts` has read are committed, or precede this command in
-/// the log. `is_latched` tells whether the command holds the latch of a key.
+/// Checks that the pending versions which transaction `start_ts` has read are committed, or precede this
+/// command in the log. `is_latched` tells whether the command holds the latch of a key.
 ///
 /// # Errors
 ///
-/// Fails with `LockLost` if a version's commit has failed, or with `InvalidRequest` if its key is not latched.
+/// Fails with `LockLost` if a version's commit has failed, or with `InvalidRequest` if its key is not
+/// latched.
 pub fn validate_pending_versions(
     reader: &mut CommandReader,
     versions: &[PendingVersion],

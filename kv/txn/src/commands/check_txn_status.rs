@@ -37,7 +37,8 @@ pub fn check_txn_status<'a>(
         if !request.caller_start_ts.is_zero() && request.caller_start_ts != Timestamp::MAX {
             scheduler.push_pauses().wait(request.lock_ts, &req.primary_key).await;
         }
-        // A stall delays heartbeats too, so no TTL expires after it. A forced check does not depend on the TTL.
+        // A stall delays heartbeats too, so no TTL expires after it. A forced check does not depend on the
+        // TTL.
         if request.current_ts != Timestamp::MAX && scheduler.raft().has_stalled_lately() {
             request.current_ts = Timestamp::ZERO;
         }

@@ -12,9 +12,9 @@ use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::scheduler::Scheduler;
 
-/// Commits all keys of the request atomically (the second phase). If lock resolution already committed
-/// them at another timestamp, or the store has chosen one, the response reports it. A transaction is never committed at two
-/// timestamps.
+/// Commits all keys of the request atomically (the second phase). If lock resolution already committed them
+/// at another timestamp, or the store has chosen one, the response reports it. A transaction is never
+/// committed at two timestamps.
 ///
 /// # Errors
 ///
@@ -40,8 +40,8 @@ async fn commit_at_allowed_ts(scheduler: &Scheduler, req: &CommitRequest) -> Res
         && req.max_commit_version > req.commit_version
         && req.keys == std::slice::from_ref(&req.primary_key)
     {
-        // No reader can push the lock while its key is latched. A derived timestamp would save this request, but
-        // could equal another transaction's start timestamp, which only async commit is prepared for.
+        // No reader can push the lock while its key is latched. A derived timestamp would save this request,
+        // but could equal another transaction's start timestamp, which only async commit is prepared for.
         let now = Box::pin(scheduler.timestamps().required_timestamp()).await?;
         if now > commit_ts && now.0 <= req.max_commit_version {
             committed = commit_all(&mut latched.reader, &keys, start_ts, now);

@@ -34,7 +34,8 @@ use crate::scheduler::locking::{RangeLocks, enqueue};
 const WAIT_MS_MAX: u64 = 500;
 /// Time for which a waiter keeps its place between two requests.
 const PARK_DURATION: Duration = Duration::from_millis(300);
-/// Number of keys above which a request is part of a bulk write, whose keys are unlikely to be locked again soon.
+/// Number of keys above which a request is part of a bulk write, whose keys are unlikely to be locked again
+/// soon.
 const SMALL_REQUEST_KEYS_MAX: usize = 256;
 
 /// The context of a request that has none.
@@ -226,7 +227,7 @@ impl<'a> LockRead<'a> {
         })
     }
 
-    /// Adds the ranges that a scan has locked to the response, merging those that adjoin.
+    /// Adds the ranges that a scan has locked to the response, merging adjacent ranges.
     fn report_ranges(&mut self, locks: Vec<RangeLock>) {
         for lock in locks {
             match self.reply.range_locks.last_mut() {
@@ -279,8 +280,8 @@ pub fn lock_read<'a>(
 /// queued.
 async fn wait_for_lock(scheduler: &Scheduler, read: &mut LockRead<'_>) -> Result<()> {
     let req = read.req;
-    // The locks of a large transaction outlast its commit for a long time, so the client should check its status
-    // before it waits. It keeps its place, and returns with a ticket.
+    // The locks of a large transaction outlast its commit for a long time, so the client should check its
+    // status before it waits. It keeps its place, and returns with a ticket.
     let inspects_first = req.wait_ticket == 0
         && req.wait_timeout_ms > WAIT_MS_MAX
         && read.reply.blocked_by.as_deref().is_some_and(is_of_large_txn);

@@ -1,7 +1,8 @@
 //! Transactional commands, one file per RPC. Each translates a request into actions and their results into a
 //! response.
 //!
-//! A command returns a boxed future, so that its code is compiled, and its helpers are inlined, in this crate.
+//! A command returns a boxed future, so that its code is compiled, and its helpers are inlined, in this
+//! crate.
 
 mod batch_rollback;
 mod check_secondary_locks;

@@ -180,7 +180,8 @@ fn prewrite_all(
     let mut min_commit_ts = Timestamp::ZERO;
     let mut locked = Vec::new();
     let mut duplicate = None;
-    // Handle shared locks last, because a batch without the primary key learns of its commit only from the others.
+    // Handle shared locks last, because a batch without the primary key learns of its commit only from the
+    // others.
     let exclusive = mutations.iter().filter(|m| !m.is_shared());
     for mutation in exclusive.chain(mutations.iter().filter(|m| m.is_shared())) {
         let mut out = PrewriteOutput { txn: &mut txn, in_flight: &mut in_flight, one_phase: &mut one_phase };
@@ -229,8 +230,8 @@ fn prewrite_all(
     Ok(PrewriteOutcome::Prewritten(txn, in_flight, min_commit_ts))
 }
 
-/// Returns the commit timestamp if the transaction has committed the key of the `failed` mutation. Later holders replace
-/// the record of a shared lock, so the primary key answers for it if the request has that.
+/// Returns the commit timestamp if the transaction has committed the key of the `failed` mutation. Later
+/// holders replace the record of a shared lock, so the primary key answers for it if the request has that.
 fn recorded_commit(
     reader: &mut CommandReader,
     props: &PrewriteProps,

@@ -1,7 +1,8 @@
 //! The `KvResolveLock` command.
 //!
-//! A request without keys finds its locks itself, a page at a time. The requests for one transaction and region take
-//! turns at that, so a statement that meets the locks shares the work of their owner instead of repeating it.
+//! A request without keys finds its locks itself, a page at a time. The requests for one transaction and
+//! region take turns at that, so a statement that meets the locks shares the work of their owner instead of
+//! repeating it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,8 +29,9 @@ const BATCHES_MAX: usize = 8;
 /// The commit timestamps of transactions by their start timestamps. Zero stands for a rollback.
 type Statuses = HashMap<Timestamp, Timestamp>;
 
-/// Commits or rolls back the locks of transactions whose status is known, on the given keys, in one page
-/// of the region or in all of it. That may take many writes, so a request that fails may have resolved some of the locks.
+/// Commits or rolls back the locks of transactions whose status is known, on the given keys, in one page of
+/// the region or in all of it. That may take many writes, so a request that fails may have resolved some of
+/// the locks.
 ///
 /// # Errors
 ///
@@ -83,7 +85,7 @@ pub fn resolve_lock_where<'a>(
         loop {
             let _turn = scheduler.resolution_turn(ctx.region_id(), start_ts).await;
             let LockPage { locks, rest } = find_page(scheduler, &ctx, start, Arc::clone(&statuses)).await?;
-            // The start of the next page reveals the last key of this one.
+            // The start of the next page reveals the last key of this page, so that key must pass the filter.
             let may_stop = req.page_start.is_some() && locks.last().is_some_and(|(key, _)| filter(key.raw()));
             let found: Vec<Key> =
                 locks.into_iter().map(|(key, _)| key).filter(|key| filter(key.raw())).collect();
@@ -133,7 +135,8 @@ async fn resolve_keys(
         .await
 }
 
-/// Resolves the locks on some sorted keys of a page. It reads them again with one scan, instead of a lookup for each.
+/// Resolves the locks on some sorted keys of a page. It reads them again with one scan, instead of a lookup
+/// for each.
 async fn resolve_adjacent_keys(
     scheduler: &Scheduler,
     ctx: &Context,

@@ -23,20 +23,21 @@ use super::key_shards::KeyShards;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 
-/// A point read searches one stripe of its table, and a range read those that are not empty.
+/// A point read searches one stripe of its table, and a range read searches every stripe that is not empty.
 const CORES_PER_STRIPE: usize = 2;
 const STRIPES_MAX: usize = 16;
 /// Number of queues among which the waiting readers are divided by key.
 const WAIT_QUEUE_COUNT: usize = 64;
-/// Number of locks that a request puts in the shards before it starts a batch, which every read has to search.
+/// Number of locks that a request puts in the shards before it starts a batch, which every read has to
+/// search.
 const SHARDED_LOCKS_MAX: usize = 128;
 
 type SharedBatch = Arc<Mutex<InFlightBatch>>;
 
 struct InFlightEntry {
     raw_key: Bytes,
-    /// The locks without their values, oldest first; several if commits are pipelined. The keys of a request usually
-    /// share one.
+    /// The locks without their values, oldest first; several if commits are pipelined. The keys of a request
+    /// usually share one.
     locks: SmallVec<[Arc<Lock>; 1]>,
 }
 
@@ -51,7 +52,8 @@ type Locks = BTreeMap<Arc<[u8]>, InFlightEntry>;
 
 #[derive(Default)]
 struct Shard {
-    /// Number of locks. Incremented before a writer reads `max_ts`, and decremented after its lock is removed.
+    /// Number of locks. Incremented before a writer reads `max_ts`, and decremented after its lock is
+    /// removed.
     count: AtomicUsize,
     locks: Mutex<Locks>,
 }
@@ -114,7 +116,8 @@ impl ConcurrencyManager {
         }
     }
 
-    /// Must be called with the mutex under which `lock` is published, so that no reader can come between the two.
+    /// Must be called with the mutex under which `lock` is published, so that no reader can come between the
+    /// two.
     fn raise_min_commit_ts(&self, lock: &mut Lock) {
         let lower_bound = self.max_ts().max(lock.start_ts).max(lock.for_update_ts).next();
         lock.min_commit_ts = lock.min_commit_ts.max(lower_bound);
@@ -156,8 +159,8 @@ impl ConcurrencyManager {
         Some(locks.get(key.encoded())?.blocking(read_ts, bypass)?.to_info(key.raw().clone()))
     }
 
-    /// Returns the first in-flight lock that blocks a read of `[start, end)` (encoded keys; an empty end means
-    /// unbounded).
+    /// Returns the first in-flight lock that blocks a read of `[start, end)` (encoded keys; an empty end
+    /// means unbounded).
     #[must_use]
     pub fn blocking_lock_in_range(
         &self,
@@ -367,8 +370,8 @@ mod tests {
         waiting.now_or_never().unwrap();
     }
 
-    /// Publishes the locks of requests, given by their keys, start timestamp and whether they stay in flight. Then reads
-    /// each range, and its first key, at a timestamp.
+    /// Publishes the locks of requests, given by their keys, start timestamp and whether they stay in flight.
+    /// Then reads each range, and its first key, at a timestamp.
     fn compare_with_a_list(requests: &[(Vec<Bytes>, u64, bool)], reads: &[(Bytes, Bytes, u64)]) {
         let manager = ConcurrencyManager::default();
         let mut sets = Vec::new();

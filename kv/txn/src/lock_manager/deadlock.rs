@@ -1,7 +1,8 @@
 //! The wait-for graph of transactions blocked on pessimistic locks.
 //!
 //! An edge means that one transaction waits for another on a key. An edge that would close a cycle is
-//! refused, and the lightest waiter of the cycle is the victim. The graph is pure: it reads no clock and takes no locks.
+//! refused, and the lightest waiter of the cycle is the victim. The graph is pure: it reads no clock and
+//! takes no locks.
 //!
 //! Every store keeps a graph of its own waiters, which detects local deadlocks immediately. The store that
 //! leads the first region also keeps a cluster-wide graph; see `server::deadlock`.
@@ -181,8 +182,9 @@ fn deadlock(
 
 /// Returns the position of the victim in a cycle of waits, the last of which has closed it.
 ///
-/// The victim has the smallest weight, as in InnoDB. Among equals it is the last, or else preferably one that holds what
-/// its predecessor waits for: without one that is only ahead in the same queue, the cycle would remain.
+/// The victim has the smallest weight, as in InnoDB. Among equals it is the last, or else preferably one that
+/// holds what its predecessor waits for: without one that is only ahead in the same queue, the cycle would
+/// remain.
 #[must_use]
 pub fn victim_position(cycle: &[kvrpcpb::WaitForEntry]) -> usize {
     let last = cycle.len().saturating_sub(1);
@@ -194,7 +196,7 @@ pub fn victim_position(cycle: &[kvrpcpb::WaitForEntry]) -> usize {
     (0..cycle.len()).min_by_key(rank).unwrap_or(last)
 }
 
-/// Describes a cycle of waits to the transaction of the one at `position`.
+/// Describes a cycle of waits from the viewpoint of the transaction that waits at `position`.
 ///
 /// # Panics
 ///
@@ -205,7 +207,7 @@ pub fn for_waiter(mut cycle: Vec<kvrpcpb::WaitForEntry>, position: usize) -> kvr
     describe(cycle)
 }
 
-/// Describes a cycle of waits to the transaction of the last one.
+/// Describes a cycle of waits from the viewpoint of the transaction of the last wait.
 fn describe(wait_chain: Vec<kvrpcpb::WaitForEntry>) -> kvrpcpb::Deadlock {
     let last = &wait_chain[wait_chain.len() - 1];
     let closing = wait_chain[wait_chain.len().saturating_sub(2)].key.clone();

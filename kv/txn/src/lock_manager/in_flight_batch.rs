@@ -1,5 +1,5 @@
-//! The in-flight locks of a large prewrite, as a sorted list. Appending to it is several times cheaper than inserting
-//! into the shared maps.
+//! The in-flight locks of a large prewrite, as a sorted list. Appending to it is several times cheaper than
+//! inserting into the shared maps.
 
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ use crate::mvcc::lock::Lock;
 pub(super) struct InFlightBatch {
     /// The concatenated encoded keys.
     keys: Vec<u8>,
-    /// The position of each key in `keys`, and that of its lock in `locks`.
+    /// The position of each key in `keys`, and the index of the key's lock in `locks`.
     entries: Vec<(Range<usize>, usize)>,
     /// The locks without their values. Consecutive keys usually share one.
     locks: Vec<Lock>,
@@ -41,7 +41,8 @@ impl InFlightBatch {
         &self.locks
     }
 
-    /// Returns the first lock that blocks a read of the encoded keys from `start` on, as long as they pass `is_read`.
+    /// Returns the first lock that blocks a read of the encoded keys from `start` on, as long as they pass
+    /// `is_read`.
     pub fn blocking(
         &self,
         start: &[u8],

@@ -1,11 +1,12 @@
 //! Shards for state that is looked up both by key and by key range, so that no mutex serves the whole store.
 //!
-//! Each SQL table belongs to a *group*, as do all keys before the tables and all keys after them. A group has one
-//! shard for each *stripe*, over which a busy table spreads. A key is kept in one shard of its group, and a range
-//! visits all shards of the groups that it touches, which is usually one.
+//! Each SQL table belongs to a *group*, as do all keys before the tables and all keys after them. A group has
+//! one shard for each *stripe*, over which a busy table spreads. A key is kept in one shard of its group, and
+//! a range visits all shards of the groups that it touches, which is usually one.
 //!
-//! Invariant: the shards of a range include every shard of each key in it, because the number from which a key's
-//! group is derived never decreases in key order. Regions play no part, so splits and merges move nothing.
+//! Invariant: the shards of a range include every shard of each key in it, because the number from which a
+//! key's group is derived never decreases in key order. Regions play no part, so splits and merges move
+//! nothing.
 
 use rutile_base::CachePadded;
 use rutile_kv_engine::in_unit_tests;
@@ -33,7 +34,8 @@ impl<T: Default> KeyShards<T> {
 
     /// Creates shards for encoded keys, with at least one stripe.
     pub fn for_encoded_keys(stripes: usize) -> Self {
-        // The encoding inserts a marker into the table id, so the id's first byte, which is constant, is skipped.
+        // The encoding inserts a marker into the table id, so the id's first byte, which is constant, is
+        // skipped.
         Self::new(b"t\x80", stripes)
     }
 
@@ -45,7 +47,8 @@ impl<T: Default> KeyShards<T> {
 }
 
 impl<T> KeyShards<T> {
-    /// Returns the number of a key's table. It never decreases in the order of byte strings, valid keys or not.
+    /// Returns the number of a key's table. It never decreases in the order of byte strings, valid keys or
+    /// not.
     fn table_number(&self, key: &[u8]) -> u64 {
         match key.strip_prefix(self.table_prefix) {
             Some(id) => u64::from_be_bytes(std::array::from_fn(|at| id.get(at).copied().unwrap_or(0))),
@@ -64,7 +67,8 @@ impl<T> KeyShards<T> {
         (self.table_number(key) % GROUPS as u64) as usize * self.stripes + stripe
     }
 
-    /// Returns the distinct indexes of the shards of `[start, end)`, in no particular order. An empty end is unbounded.
+    /// Returns the distinct indexes of the shards of `[start, end)`, in no particular order. An empty end is
+    /// unbounded.
     pub fn indexes_of_range(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = usize> {
         let first = self.table_number(start);
         let last = if end.is_empty() { u64::MAX } else { self.table_number(end) };
@@ -105,7 +109,8 @@ pub(super) mod tests {
         [&b"t"[..], &(table_id | (1 << 63)).to_be_bytes()[..], rest].concat()
     }
 
-    /// Generates raw keys in tables that share a group or not, outside the tables, and with incomplete table ids.
+    /// Generates raw keys in tables that share a group or not, outside the tables, and with incomplete table
+    /// ids.
     pub fn raw_key() -> impl Strategy<Value = Bytes> {
         let mut prefixes: Vec<Vec<u8>> = ["", "m", "t", "x"].map(|text| text.as_bytes().to_vec()).to_vec();
         prefixes.extend([1, 2, 30, 60, 61, 62, 255, 256].map(|table_id| table_key(table_id, b"")));

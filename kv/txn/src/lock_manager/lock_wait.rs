@@ -86,7 +86,7 @@ struct Queue {
     key: Key,
     /// Whether the key existed when a waiter last examined it.
     exists: bool,
-    /// The holders that a waiter last saw, without those that have released a lock since.
+    /// The holders that a waiter last saw, without the transactions that have released a lock since.
     holders: Vec<Holder>,
     holders_changed_at: Instant,
     /// The waiters, by ticket.
@@ -146,7 +146,7 @@ pub struct WaitHandle {
 /// The waiters to wake after a queue has changed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wake {
-    /// Those that nothing blocks. The recorded holders are up to date.
+    /// The waiters that nothing blocks. The recorded holders are up to date.
     Unblocked,
     /// The front waiters. The key may have holders that are not recorded.
     Front,
@@ -154,8 +154,8 @@ enum Wake {
 }
 
 impl Queue {
-    /// Returns the holders that a waiter waits for. InnoDB queues a later scan behind the waiter, so that scan
-    /// counts only once the others are gone.
+    /// Returns the holders that a waiter waits for. InnoDB queues a later scan behind the waiter, so that
+    /// scan counts only once the others are gone.
     fn blocking_holders(&self, waiter: &Waiter) -> Txns {
         let start_ts = waiter.request.start_ts;
         let access = waiter.request.mode.access(self.exists);
@@ -349,7 +349,8 @@ impl LockWaitQueues {
         state.queues.range::<[u8], _>(span.bounds()).map(|(_, queue)| queue.key.clone()).collect()
     }
 
-    /// Returns whether a transaction waits to insert into an encoded span, and has won a deadlock against a scan.
+    /// Returns whether a transaction waits to insert into an encoded span, and has won a deadlock against a
+    /// scan.
     #[must_use]
     pub fn has_priority_in(&self, start_ts: Timestamp, span: &KeySpan) -> bool {
         let state = self.0.state.lock();
@@ -371,8 +372,8 @@ impl LockWaitQueues {
         ahead.find(|request| blocks(request)).cloned()
     }
 
-    /// Ends a transaction's waits for `keys`, and those of its scans within the encoded spans of their range
-    /// locks.
+    /// Ends a transaction's waits for `keys`, and the waits of its scans within the encoded spans of their
+    /// range locks.
     pub fn cancel(&self, start_ts: Timestamp, keys: &[Key], range_locks: &[(RangeLockId, KeySpan)]) {
         if self.waiter_count() == 0 {
             return;
@@ -413,13 +414,14 @@ impl LockWaitQueues {
         }
     }
 
-    /// Wakes the waiters in an encoded span on which a transaction has taken or released a range lock. Those
-    /// that it blocks record it as a holder.
+    /// Wakes the waiters in an encoded span on which a transaction has taken or released a range lock. The
+    /// waiters that the transaction blocks record it as a holder.
     pub fn on_range_changed(&self, start_ts: Timestamp, span: &KeySpan) {
         self.wake_span(span, Wake::Front, |holder| holder.start_ts != start_ts);
     }
 
-    /// Tells the waiters in an encoded span that a scan is about to lock it as the gap before a key that it waits for.
+    /// Tells the waiters in an encoded span that a scan is about to lock it as the gap before a key that it
+    /// waits for.
     pub fn on_scan_waiting(&self, start_ts: Timestamp, gap: &KeySpan) {
         if self.waiter_count() == 0 {
             return;
@@ -451,8 +453,8 @@ impl LockWaitQueues {
         }
     }
 
-    /// Brings the edges of a queue up to date, removes a victim from each cycle that a new edge would close, and
-    /// wakes other waiters.
+    /// Brings the edges of a queue up to date, removes a victim from each cycle that a new edge would close,
+    /// and wakes other waiters.
     fn refresh(&self, state: &mut WaitState, encoded: &[u8], wake: Wake) {
         let (queue, blockers) = loop {
             let Some(queue) = state.queues.get_mut(encoded) else { return };
@@ -580,7 +582,8 @@ impl LockWaitQueues {
         self.0.updates_dropped.swap(false, Ordering::SeqCst)
     }
 
-    /// Returns this store's wait-for edges with their ages and weights. `under_lock` runs while the queues cannot change.
+    /// Returns this store's wait-for edges with their ages and weights. `under_lock` runs while the queues
+    /// cannot change.
     #[must_use]
     pub fn edges(&self, under_lock: impl FnOnce()) -> Vec<WaitForEntry> {
         let state = self.0.state.lock();
@@ -659,12 +662,12 @@ fn aged_entry(waiter: Timestamp, holder: Timestamp, key: &Key, since: Instant) -
     WaitForEntry { wait_time: since.elapsed().as_millis() as u64, ..wait_entry(waiter, holder, key.raw()) }
 }
 
-/// Chooses the victim of the cycle that the waiter with `ticket` in the queue of `encoded` would close. Returns the
-/// victim's encoded key and ticket, and the cycle from its point of view.
+/// Chooses the victim of the cycle that the waiter with `ticket` in the queue of `encoded` would close.
+/// Returns the victim's encoded key and ticket, and the cycle from its point of view.
 ///
-/// The victim is the one at [`victim_position`], unless the cycle is closed by an insert whose blocker waits in a scan and
-/// is just as light. Scans that queue for the last row of a range all hold the gap after it, so each one would
-/// otherwise get the row only to fail at its own insert.
+/// The victim is the waiter at [`victim_position`], unless the cycle is closed by an insert whose blocker
+/// waits in a scan and is just as light. Scans that queue for the last row of a range all hold the gap after
+/// it, so each scan would otherwise get the row only to fail at its own insert.
 fn choose_victim(
     state: &mut WaitState,
     encoded: &[u8],

@@ -89,8 +89,8 @@ fn key_quota_bytes(pressure: Pressure) -> usize {
     MEMORY_BYTES_MAX.min(memory::limit_bytes() / divisor)
 }
 
-/// Returns the memory above which range locks are refused. They cannot be replicated instead, so key locks must not be
-/// able to use up their share.
+/// Returns the memory above which range locks are refused. They cannot be replicated instead, so key locks
+/// must not be able to use up their share.
 fn range_quota_bytes() -> usize {
     2 * key_quota_bytes(Pressure::None)
 }
@@ -292,7 +292,7 @@ impl Inner {
                     return;
                 }
             }
-            // A concurrent split may have moved it from an unvisited region to a new one.
+            // A concurrent split may have moved it from an unvisited region to a new region.
             if self.regions.len() <= regions.len() {
                 return;
             }

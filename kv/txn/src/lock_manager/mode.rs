@@ -44,8 +44,8 @@ pub struct Holder {
 pub enum Standing {
     /// The transaction has no lock on or over the key, and needs this access.
     Newcomer(Access),
-    /// The transaction upgrades its shared lock on an existing key. As in InnoDB, it passes only the exclusive
-    /// waiters, which wait for that lock.
+    /// The transaction upgrades its shared lock on an existing key. As in InnoDB, it passes only the
+    /// exclusive waiters, which wait for that lock.
     Upgrade,
     /// The transaction has a lock on or over the key, and passes all waiters.
     Holder,

@@ -5,9 +5,9 @@
 //! scans nor writers starve. Two requests without a range never conflict. No request needs a key latch after
 //! it has registered, so there are no deadlocks.
 //!
-//! A request registers in the shards of its keys and its range, so two requests that conflict
-//! meet in at least one. It holds the mutexes of all those shards at once, taken in ascending order, so all shards
-//! agree on which of two requests is the earlier.
+//! A request registers in the shards of its keys and its range, so two requests that conflict meet in at
+//! least one. It holds the mutexes of all those shards at once, taken in ascending order, so all shards agree
+//! on which of two requests is the earlier.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ struct Request {
 /// A request in one of its shards.
 struct Entry {
     request: Arc<Request>,
-    /// Number of earlier requests in the shard that conflict with this one.
+    /// Number of earlier requests in the shard that conflict with this request.
     blockers: usize,
     granted: Option<oneshot::Sender<()>>,
 }
@@ -99,7 +99,7 @@ impl Shard {
         (self.next_id, waiting)
     }
 
-    /// Removes a request, and grants those that waited only for it.
+    /// Removes a request, and grants the requests that it alone was blocking.
     fn remove(&mut self, id: u64) -> Option<Entry> {
         let removed = self.keys_only.remove(&id).or_else(|| self.with_range.remove(&id))?;
         let released: &Request = &removed.request;

@@ -41,13 +41,13 @@ pub struct RangeLockId {
 struct TxnLocks {
     /// TTL in milliseconds, measured from the physical part of the start timestamp.
     ttl: u64,
-    /// The endless TTL of each lock that was prepared. It protects the other locks, which late requests have taken,
-    /// only as long as one of these is held.
+    /// The endless TTL of each lock that was prepared. It protects the other locks, which late requests have
+    /// taken, only as long as one of these is held.
     prepared: BTreeMap<RangeLockId, u64>,
     lease: LeaseId,
     /// The end of each lock, by id, mode and start. Locks with the same id and mode never touch each other.
     locks: BTreeMap<(RangeLockId, usize, Bytes), Bytes>,
-    /// The counts from each key up to the next one. Consecutive entries differ.
+    /// The counts from each key up to the next key. Consecutive entries differ.
     coverage: BTreeMap<Bytes, Counts>,
     bytes: usize,
 }
@@ -96,7 +96,7 @@ fn expiry_ms(start_ts: Timestamp, ttl: u64) -> u64 {
     start_ts.physical_ms().saturating_add(ttl)
 }
 
-/// Returns whether a TTL outlasts the largest timestamp, as that of a prepared transaction does.
+/// Returns whether a TTL outlasts the largest timestamp, as the TTL of a prepared transaction does.
 fn is_endless(ttl: u64) -> bool {
     ttl >= Timestamp::MAX.physical_ms()
 }
@@ -310,7 +310,8 @@ impl RangeLockTable {
         moved
     }
 
-    /// Raises the TTL of a transaction's locks. An endless TTL lasts only while one of the locks `ids` is held.
+    /// Raises the TTL of a transaction's locks. An endless TTL lasts only while one of the locks `ids` is
+    /// held.
     pub fn renew(&mut self, start_ts: Timestamp, ttl: u64, ids: impl Iterator<Item = RangeLockId>) {
         let Some(txn) = self.txns.get_mut(&start_ts) else { return };
         if is_endless(ttl) {

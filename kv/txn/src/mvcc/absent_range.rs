@@ -1,7 +1,7 @@
 //! Answers the lookups of a large write command from a key range that is known to be empty.
 //!
-//! Such a command looks up its keys in ascending order, and usually finds no lock. If it appends to a table, it finds
-//! no version either. One seek to the next stored key then replaces all lookups before that key.
+//! Such a command looks up its keys in ascending order, and usually finds no lock. If it appends to a table,
+//! it finds no version either. One seek to the next stored key then replaces all lookups before that key.
 
 use rutile_kv_engine::{Cf, FirstKey};
 use rutile_kv_raftstore::RegionSnapshot;

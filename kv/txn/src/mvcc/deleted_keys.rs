@@ -1,5 +1,5 @@
-//! Finds long runs of deleted keys during scans, and records them as the region's empty ranges, which later scans
-//! skip. Garbage collection removes such keys only after the GC life time.
+//! Finds long runs of deleted keys during scans, and records them as the region's empty ranges, which later
+//! scans skip. Garbage collection removes such keys only after the GC life time.
 
 use bytes::Bytes;
 use rutile_kv_engine::{Cf, IterOptions, in_unit_tests};
@@ -23,7 +23,8 @@ fn verified_keys_max() -> usize {
 pub struct DeletedRun {
     /// Number of further deleted keys after which the run is reported.
     keys_left: usize,
-    /// Length at which the next run is reported. It doubles with each report, which bounds the scan's extra work.
+    /// Length at which the next run is reported. It doubles with each report, which bounds the scan's extra
+    /// work.
     run_keys_min: usize,
 }
 
@@ -48,8 +49,8 @@ impl DeletedRun {
     }
 }
 
-/// Records the run of deleted keys around `key`, within `[lower, upper)`. All keys are encoded, and an empty `upper`
-/// is unbounded.
+/// Records the run of deleted keys around `key`, within `[lower, upper)`. All keys are encoded, and an empty
+/// `upper` is unbounded.
 ///
 /// # Errors
 ///
@@ -65,8 +66,8 @@ pub fn record_run(snapshot: &RegionSnapshot, lower: &[u8], upper: &[u8], key: &[
     Ok(())
 }
 
-/// Reads the deleted keys at one end of `[lower, upper)`, up to the first key that exists or is locked. Returns them
-/// in scan order with their newest timestamps, and the bound up to which the range was verified.
+/// Reads the deleted keys at one end of `[lower, upper)`, up to the first key that exists or is locked.
+/// Returns them in scan order with their newest timestamps, and the bound up to which the range was verified.
 fn walk(
     snapshot: &RegionSnapshot,
     lower: &[u8],

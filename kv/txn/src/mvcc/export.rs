@@ -130,7 +130,7 @@ fn load_value<'a>(
         return Ok(write.short_value);
     }
     let key = append_ts(encoded, write.start_ts);
-    // The value is usually the next one, so try that before seeking.
+    // The wanted value is usually the next record, so step once before seeking.
     let is_found =
         values.valid() && values.next()? && values.key() == key || values.seek(&key)? && values.key() == key;
     if is_found { Ok(Some(values.value())) } else { Err(Error::ValueMissing { start_ts: write.start_ts }) }

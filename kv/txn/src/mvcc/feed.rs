@@ -30,9 +30,9 @@ pub struct VersionPage {
     pub rest: Option<Vec<u8>>,
 }
 
-/// Finds the write records in `(since, until]` that `buffer` covers, from the encoded key `start` on. Later records are
-/// added to `buffer`. The scan reads the current data rather than `snapshot`, so the caller must check afterwards that
-/// the store still has the region.
+/// Finds the write records in `(since, until]` that `buffer` covers, from the encoded key `start` on. Later
+/// records are added to `buffer`. The scan reads the current data rather than `snapshot`, so the caller must
+/// check afterwards that the store still has the region.
 ///
 /// # Errors
 ///
@@ -61,8 +61,9 @@ pub fn find_versions(
     Ok(page)
 }
 
-/// Finds write records by their keys. It steps from one to the next while they are close, as those of a large transaction
-/// are. Otherwise it uses prefix seeks, which skip files by their bloom filters and never cross other keys' tombstones.
+/// Finds write records by their keys. It steps from record to record while they are close, as the records of
+/// a large transaction are. Otherwise it uses prefix seeks, which skip files by their bloom filters and never
+/// cross other keys' tombstones.
 struct VersionCursor<'a> {
     snapshot: &'a RegionSnapshot,
     writes: RegionIterator,
@@ -123,7 +124,8 @@ pub struct ChangeSelection {
     pub omit_row_values: bool,
 }
 
-/// Reads the selected puts and deletes among the write records with the keys `versions`, until they reach `bytes_max`.
+/// Reads the selected puts and deletes among the write records with the keys `versions`, until they reach
+/// `bytes_max`.
 ///
 /// # Errors
 ///
@@ -141,7 +143,8 @@ pub fn read_changes(
         && let Some(version) = versions.next()
     {
         let (encoded, commit_ts) = split_ts(&version)?;
-        // Rollback and lock records can be replaced by later ones, and a range can be deleted with its history.
+        // Rollback and lock records can be replaced by later ones, and a range can be deleted with its
+        // history.
         if selection.until.is_some_and(|until| commit_ts > until) || !cursor.find(&version)? {
             continue;
         }

@@ -106,8 +106,8 @@ pub struct Lock {
     pub lease: LeaseId,
     /// The execution of `LockRead` that created this pessimistic lock, if any.
     pub grant: GrantId,
-    /// Whether this pessimistic lock belongs to a prepared transaction. Late requests from before the prepare can
-    /// neither change nor release it.
+    /// Whether this pessimistic lock belongs to a prepared transaction. Late requests from before the prepare
+    /// can neither change nor release it.
     pub is_prepared: bool,
 }
 

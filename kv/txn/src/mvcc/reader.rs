@@ -30,7 +30,8 @@ pub enum TxnRecord {
     None { overlapped: Option<Write> },
 }
 
-/// A write record that is proposed, but may not be applied yet. It is newer than the stored versions of its key.
+/// A write record that is proposed, but may not be applied yet. It is newer than the stored versions of its
+/// key.
 #[derive(Debug, Clone)]
 pub struct PendingRecord {
     /// The encoded key.
@@ -145,8 +146,9 @@ impl MvccReader {
         Ok(stored.map(|bytes| parse_locks(&bytes)).transpose()?.unwrap_or_default())
     }
 
-    /// Returns the newest version of `key` for a locking read of transaction `start_ts`. If the timestamp precedes
-    /// `start_ts`, it may be only an upper bound of those of the key's records.
+    /// Returns the newest version of `key` for a locking read of transaction `start_ts`. A returned timestamp
+    /// below `start_ts` may be only an upper bound of the timestamps of the key's records. For example, with
+    /// a `start_ts` of 20, a key that was last written at 5 may be reported as written at 12.
     ///
     /// # Errors
     ///
@@ -177,7 +179,8 @@ impl MvccReader {
         self.cache.as_ref()?.newest(key.encoded(), start_ts, self.last_leaf.get_mut())
     }
 
-    /// Calls [`CacheView::scan_newest`]. Returns `None` on a miss, in which case the visited pairs must be discarded.
+    /// Calls [`CacheView::scan_newest`]. Returns `None` on a miss, in which case the visited pairs must be
+    /// discarded.
     pub fn scan_cached(
         &mut self,
         bounds: (&[u8], &[u8]),

@@ -1,8 +1,9 @@
 //! Samples the rows of a range for table statistics, without reading all of them.
 //!
-//! The range is halved recursively into *cells* of similar stored size, going by RocksDB's estimates, and a systematic
-//! sample of whole cells is read. Each row counts as the inverse of its cell's probability (the Horvitz-Thompson
-//! estimator). Wrong size estimates, gaps in the keys and deleted rows therefore add variance, but no bias.
+//! The range is halved recursively into *cells* of similar stored size, going by RocksDB's estimates, and a
+//! systematic sample of whole cells is read. Each row counts as the inverse of its cell's probability (the
+//! Horvitz-Thompson estimator). Wrong size estimates, gaps in the keys and deleted rows therefore add
+//! variance, but no bias.
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -36,7 +37,8 @@ const READ_BYTES_MAX: u64 = 32 << 20;
 /// Number of rows between yields of a low-priority request, which is a few milliseconds of work.
 const ROWS_PER_YIELD: u64 = 8192;
 
-/// A range of raw keys. It occupies `[position, position + weight)` of the stored bytes, in which the sample points lie.
+/// A range of raw keys. It occupies `[position, position + weight)` of the stored bytes, in which the sample
+/// points lie.
 struct Node {
     keys: KeyRange,
     position: f64,
@@ -60,7 +62,8 @@ struct Sampler<'a> {
 ///
 /// # Errors
 ///
-/// Fails if a lock blocks the read of a cell, a record is malformed or its value is missing, or the engine fails.
+/// Fails if a lock blocks the read of a cell, a record is malformed or its value is missing, or the engine
+/// fails.
 pub fn sample(
     snapshot: &RegionSnapshot,
     keys: &KeyRange,
@@ -96,7 +99,8 @@ impl Sampler<'_> {
         self.pair_bytes > self.request.max_bytes.min(READ_BYTES_MAX)
     }
 
-    /// Reads the cells that contain sample points, which are `step` apart. Returns the key at which it has stopped.
+    /// Reads the cells that contain sample points, which are `step` apart. Returns the key at which it has
+    /// stopped.
     fn read_cells(&mut self, root: Node, step: f64) -> Result<Bytes> {
         let offset = self.random.random::<f64>() * step;
         let end_key = root.keys.end.clone();
@@ -164,8 +168,8 @@ impl Sampler<'_> {
         Ok(between(&first, &last, 2).pop().or_else(|| Some(Bytes::copy_from_slice(&last[..=common]))))
     }
 
-    /// Reads a range that was chosen with `probability`. Returns the key at which it has stopped, which is the range's
-    /// end unless it `may_stop`.
+    /// Reads a range that was chosen with `probability`. Returns the key at which it has stopped, which is
+    /// the range's end unless it `may_stop`.
     fn read(&mut self, keys: &KeyRange, probability: f64, may_stop: bool) -> Result<Bytes> {
         let (lower, upper) = encoded(keys);
         let mut scanner = MvccScanner::new(self.snapshot, &lower, &upper, false, self.options.clone());

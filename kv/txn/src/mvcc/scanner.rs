@@ -1,8 +1,8 @@
 //! MVCC range scan at one timestamp, forward or backward. Merges a cursor over the `write` CF with a cursor
 //! over the `lock` CF.
 //!
-//! Irrelevant versions are skipped with a few `next` calls, then with a seek. So are the region's known runs of
-//! deleted keys (see `deleted_keys`).
+//! Irrelevant versions are skipped with a few `next` calls, then with a seek. So are the region's known runs
+//! of deleted keys (see `deleted_keys`).
 
 use std::cmp::Ordering;
 
@@ -44,7 +44,8 @@ pub struct MvccScanner {
     write: RegionIterator,
     /// Cursor over the `lock` CF; `None` if locks are ignored or checked after the scan.
     lock: Option<RegionIterator>,
-    /// The encoded bound at which the window of `lock` ends in scan order, unless it reaches the end of the range.
+    /// The encoded bound at which the window of `lock` ends in scan order, unless it reaches the end of the
+    /// range.
     window_end: Option<Vec<u8>>,
     /// Number of write records in the next window.
     window_records: usize,
@@ -313,8 +314,8 @@ impl MvccScanner {
         }
     }
 
-    /// Positions the value cursor on a long value. Values are stored in key order, so the next one is usually
-    /// close.
+    /// Positions the value cursor on a long value. Values are stored in key order, so the next wanted value
+    /// is usually close.
     fn seek_value(&mut self, encoded: &[u8], start_ts: Timestamp) -> Result<&RegionIterator> {
         let value_key = append_ts(encoded, start_ts);
         let snapshot = &self.snapshot;
@@ -429,10 +430,11 @@ impl MvccScanner {
         Ok(())
     }
 
-    /// Opens the lock cursor from the bound `start` on, in a window that includes the key under the write cursor.
+    /// Opens the lock cursor from the bound `start` on, in a window that includes the key under the write
+    /// cursor.
     ///
-    /// A read through the locks of a committed transaction competes with their removal. Without a window, each of its
-    /// pages would step through all tombstones up to the first remaining lock.
+    /// A read through the locks of a committed transaction competes with their removal. Without a window,
+    /// each of its pages would step through all tombstones up to the first remaining lock.
     fn open_window(&mut self, start: &[u8]) -> Result<()> {
         self.window_end = None;
         if !self.options.access_locks.is_empty() && self.write.valid() {

@@ -76,8 +76,8 @@ pub struct TxnChanges {
 }
 
 impl TxnChanges {
-    /// Returns the fullest disk level at which the changes are accepted. Commands that prewrite nothing only lock keys,
-    /// finish transactions or collect garbage.
+    /// Returns the fullest disk level at which the changes are accepted. Commands that prewrite nothing only
+    /// lock keys, finish transactions or collect garbage.
     #[must_use]
     pub fn disk_level_max(&self, requested: DiskFullOpt) -> DiskLevel {
         match requested {

@@ -1,8 +1,7 @@
 //! Write records (`write` CF, key `mce(key) | !commit_ts`, where `mce` is the memcomparable encoding).
 //!
-//! Layout: type byte | `start_ts` (varint) | tagged fields. Short values are
-//! [inlined](super::inline_value); longer ones are stored in the `default` CF at `mce(key) | !start_ts`. Source: TiKV's write
-//! format.
+//! Layout: type byte | `start_ts` (varint) | tagged fields. Short values are [inlined](super::inline_value);
+//! longer ones are stored in the `default` CF at `mce(key) | !start_ts`. Source: TiKV's write format.
 
 use bytes::Bytes;
 use rutile_proto::codec::{self, CodecError};

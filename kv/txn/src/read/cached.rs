@@ -72,7 +72,8 @@ impl CachedRead {
         RowLoader::new(cache.clone())
     }
 
-    /// Loads the missed `keys`. Returns the version of each, or `None` for a key that must still be read from the engine.
+    /// Loads the missed `keys`. Returns the version of each, or `None` for a key that must still be read from
+    /// the engine.
     ///
     /// # Errors
     ///
@@ -121,7 +122,8 @@ fn count(is_hit: bool) {
 ///
 /// # Errors
 ///
-/// Fails if an in-flight lock blocks the read, the read timestamp is rejected, or the read index is not applied.
+/// Fails if an in-flight lock blocks the read, the read timestamp is rejected, or the read index is not
+/// applied.
 pub async fn begin_cached_read(
     scheduler: &Scheduler,
     ctx: &Context,

@@ -1,4 +1,5 @@
-//! Reads of whatever the local replica holds, without any guarantee. A client uses them only to predict its locks.
+//! Reads of whatever the local replica holds, without any guarantee. A client uses them only to predict its
+//! locks.
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
@@ -10,8 +11,8 @@ use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::PointGetter;
 use crate::scheduler::Scheduler;
 
-/// Returns the newest value of a raw key that this store has applied, without contacting the leader. Returns `None`
-/// if the store has no such value or cannot read it, or if a commit of the key is under way.
+/// Returns the newest value of a raw key that this store has applied, without contacting the leader. Returns
+/// `None` if the store has no such value or cannot read it, or if a commit of the key is under way.
 #[must_use]
 pub fn peek(scheduler: &Scheduler, raw: &Bytes) -> Option<Bytes> {
     if scheduler.raft().stalled_for() >= STALL_SUSPECTED {

@@ -1,12 +1,12 @@
 //! Replica reads: consistent reads from a follower.
 //!
-//! The leader prepares as for a local read: it raises `max_ts` so that later commits are ordered after the read, waits
-//! for in-flight writes, and confirms its leadership. Everything that the read must see is then applied on the leader,
-//! as a version or as a lock. The follower waits until it has applied the same index, the *read index*, and reads its
-//! own data.
+//! The leader prepares as for a local read: it raises `max_ts` so that later commits are ordered after the
+//! read, waits for in-flight writes, and confirms its leadership. Everything that the read must see is then
+//! applied on the leader, as a version or as a lock. The follower waits until it has applied the same index,
+//! the *read index*, and reads its own data.
 //!
-//! Rutile's client obtains read indexes for whole regions (`BatchReadIndex`), and passes them with all reads of a
-//! snapshot. For a read without one, as from TiKV's clients, the follower asks its leader (`ReadIndex`).
+//! Rutile's client obtains read indexes for whole regions (`BatchReadIndex`), and passes them with all reads
+//! of a snapshot. For a read without one, as from TiKV's clients, the follower asks its leader (`ReadIndex`).
 //! A read of the latest version is redirected to the leader.
 
 use std::time::Duration;
@@ -117,8 +117,8 @@ pub(crate) async fn begin_scoped_read(
     }
 }
 
-/// Checks that a read index covers a read at `ts`, and waits until it is applied. The caller must validate the
-/// request's epoch afterwards.
+/// Checks that a read index covers a read at `ts`, and waits until it is applied. The caller must validate
+/// the request's epoch afterwards.
 pub(crate) async fn begin_replica_read(
     scheduler: &Scheduler,
     ctx: &Context,
@@ -166,7 +166,8 @@ async fn replica_snapshot(
     scheduler.raft().check(ctx)?;
     let leader = state.leader.ok_or_else(|| region_error::not_leader(region_id, None))?;
     if options.ts == Timestamp::MAX {
-        // It could return a write that this peer has applied before its leader, and that a later read there misses.
+        // It could return a write that this peer has applied before its leader, and that a later read there
+        // misses.
         return Err(region_error::not_leader(region_id, Some(leader)).into());
     }
     let request = ReadIndexRequest {

@@ -30,7 +30,8 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     result.map_err(|e| Error::InvalidRequest(format!("scan stopped: {e}")))
 }
 
-/// Like [`run_blocking`], for the work of a request. That of a long statement first waits a limited time for a turn.
+/// Like [`run_blocking`], for the work of a request. The work of a long statement first waits a limited time
+/// for a turn.
 ///
 /// # Errors
 ///

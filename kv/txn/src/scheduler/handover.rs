@@ -1,8 +1,9 @@
 //! Prepares a region's in-memory locks for a planned leader transfer or merge.
 //!
-//! Key locks can be numerous and have a stored form, so they are written to the `lock` column family while the
-//! region keeps serving. Range locks become the [`Handover`] state. A latch on the whole region freezes them, and
-//! everything that could conflict with them, until the next leader has taken over or the attempt has failed.
+//! Key locks can be numerous and have a stored form, so they are written to the `lock` column family while
+//! the region keeps serving. Range locks become the [`Handover`] state. A latch on the whole region freezes
+//! them, and everything that could conflict with them, until the next leader has taken over or the attempt
+//! has failed.
 
 use std::sync::{Arc, Weak};
 
@@ -56,9 +57,10 @@ async fn prepare_handover(scheduler: &Scheduler, ctx: &Context) -> Result<Handov
     Ok(Handover { term: latched.snapshot.term(), state, guard: Box::new(latched.latches) })
 }
 
-/// Replicates the region's in-memory key locks, and makes new ones replicated for a short time.
+/// Replicates the region's in-memory key locks, and for a short time has new key locks replicated too.
 async fn replicate_key_locks(scheduler: &Scheduler, ctx: &Context) -> Result<()> {
-    // A second round finds locks only if the first took so long that the region accepted new ones.
+    // A second round finds locks only if the first took so long that the region accepted in-memory locks
+    // again.
     loop {
         let view = {
             let snapshot = scheduler.snapshot(ctx).await?;

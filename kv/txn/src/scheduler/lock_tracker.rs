@@ -1,11 +1,12 @@
 //! The lock tracker: the transactions that hold back a region's resolved timestamp, in bounded memory.
 //!
-//! A transaction has one commit timestamp, so the largest bound of any of its locks holds for all of them, and the
-//! tracker only needs to know when its last lock is gone. It lists the keys of small transactions. Of the others, it keeps
-//! only the range in which their locks lie, and *probes* that range in the engine after a lock in it was removed.
+//! A transaction has one commit timestamp, so the largest bound of any of its locks holds for all of them,
+//! and the tracker only needs to know when its last lock is gone. It lists the keys of small transactions. Of
+//! the others, it keeps only the range in which their locks lie, and *probes* that range in the engine after
+//! a lock in it was removed.
 //!
-//! Invariant: every prewrite lock that has been reported as applied is listed, or lies in the range of its transaction. An
-//! entry that stays for too long only delays the resolved timestamp.
+//! Invariant: every prewrite lock that has been reported as applied is listed, or lies in the range of its
+//! transaction. An entry that stays for too long only delays the resolved timestamp.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ fn keys_per_txn_max() -> usize {
     if in_unit_tests!() { 2 } else { 256 }
 }
 
-/// Number of listed keys in the process up to which further ones are listed too, because a probe costs more.
+/// While the process lists fewer keys than this, a transaction's keys are listed even beyond
+/// `keys_per_txn_max`, because listing a key costs less than probing a range for it.
 const TOTAL_KEYS_MAX: usize = 1 << 17;
 /// Capacity of a list of keys that is not worth shrinking.
 const IDLE_CAPACITY_MAX: usize = 1024;
@@ -302,7 +304,8 @@ impl LockTracker {
         self.with_locks(|locks| locks.txns.values().map(|txn| txn.bound).min().unwrap_or(Timestamp::MAX))
     }
 
-    /// Returns the log index up to which removals of locks may be known. It may not be reported as applied yet.
+    /// Returns the log index up to which removals of locks may be known. It may not be reported as applied
+    /// yet.
     pub fn applied_index(&self) -> u64 {
         self.applied_index.load(Ordering::SeqCst)
     }
@@ -312,8 +315,8 @@ impl LockTracker {
         self.with_locks(|locks| locks.owners(limit)).unwrap_or_default()
     }
 
-    /// Returns encoded keys that a transaction has locked or once had. The last keys are preferred, because locks are
-    /// resolved in key order. Visits all listed keys of the region.
+    /// Returns encoded keys that a transaction has locked or once had. The last keys are preferred, because
+    /// locks are resolved in key order. Visits all listed keys of the region.
     pub fn keys_of(&self, start_ts: Timestamp) -> Vec<Vec<u8>> {
         self.with_locks(|locks| locks.keys_of(start_ts)).unwrap_or_default()
     }
@@ -333,7 +336,8 @@ impl LockTracker {
         self.with_locks(|locks| locks.ranges.values().any(|range| range.needs_probe)).unwrap_or(true)
     }
 
-    /// Scans the region's locks if they are unknown, and probes the ranges that need it. Blocks. Calls must not overlap.
+    /// Scans the region's locks if they are unknown, and probes the ranges that need it. Blocks. Calls must
+    /// not overlap.
     pub fn refresh(self: &Arc<Self>, raft: &dyn RaftKv, region: &metapb::Region) {
         if self.min_bound().is_none() {
             self.begin_scan();

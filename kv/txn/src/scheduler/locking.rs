@@ -123,7 +123,8 @@ impl RangeLockManager {
         Ok(())
     }
 
-    /// Parses the range locks of a one-phase commit, and returns those in the request's region and the others.
+    /// Parses the range locks of a one-phase commit, and returns two groups: the locks in the request's
+    /// region, and the locks elsewhere.
     #[must_use]
     pub fn split_range_locks(
         &self,
@@ -132,7 +133,8 @@ impl RangeLockManager {
         locks: &[RangeLock],
     ) -> (RangeLocks, RangeLocks) {
         let status = if locks.is_empty() { None } else { self.raft.peer_status(ctx.region_id()) };
-        // Under another epoch than the client's, the request fails on a lock outside the region and is sent again.
+        // Under another epoch than the client's, the request fails on a lock outside the region and is sent
+        // again.
         let Some(status) = status.filter(|status| status.region.region_epoch == ctx.region_epoch) else {
             return (RangeLocks::new(start_ts, locks), RangeLocks::default());
         };
@@ -158,7 +160,8 @@ impl RangeLockManager {
         })
     }
 
-    /// Releases range locks, and those that copies of their requests have taken. Wakes the waiters in them.
+    /// Releases range locks under any grant, which includes the locks that duplicates of their requests have
+    /// taken. Wakes the waiters in those ranges.
     pub fn release_ranges(&self, view: &RegionView, locks: &RangeLocks) {
         if !locks.locks.is_empty() {
             let any_grant = |(id, span): &(RangeLockId, KeySpan)| {
@@ -186,8 +189,8 @@ impl RangeLockManager {
         }
     }
 
-    /// Returns the time against which the TTLs of range locks are checked. It is zero after a stall, which has delayed
-    /// their renewals too.
+    /// Returns the time against which the TTLs of range locks are checked. It is zero after a stall, which
+    /// has delayed their renewals too.
     fn expiry_clock_ms(&self) -> u64 {
         if self.raft.has_stalled_lately() { 0 } else { self.timestamps.pd_now_ms() }
     }
@@ -238,7 +241,8 @@ pub fn enqueue(
     lock_wait.enqueue(place, key, request, exists, || {
         let mut holders = reader.memory().range_holders(key.encoded());
         holders.extend(locks.iter().map(|found| Holder::of_key_lock(&found.lock)));
-        // If the region has changed since the snapshot, its waiters were woken without this one.
+        // If the region has changed since the snapshot, its waiters were woken before this request joined
+        // them.
         if reader.memory().is_current() { holders } else { Vec::new() }
     });
     Ok(())

@@ -290,8 +290,8 @@ impl Scheduler {
         self.latch(ctx, keys, None, None, false).await
     }
 
-    /// Like `start`. If `is_pipelined`, it does not wait for [pending commits](pipeline), and the reader sees their
-    /// versions.
+    /// Like `start`. If `is_pipelined`, it does not wait for [pending commits](pipeline), and the reader sees
+    /// their versions.
     ///
     /// # Errors
     ///
@@ -319,8 +319,8 @@ impl Scheduler {
         self.latch(ctx, keys, range, None, false).await
     }
 
-    /// Starts a command that releases, renews or validates range locks. It does not wait for writers, but a latch on
-    /// the region excludes it.
+    /// Starts a command that releases, renews or validates range locks. It does not wait for writers, but a
+    /// latch on the region excludes it.
     ///
     /// # Errors
     ///
@@ -382,8 +382,8 @@ impl Scheduler {
         })
     }
 
-    /// Waits until no other request is resolving a page of a transaction's locks in a region. The caller must hold no
-    /// latch.
+    /// Waits until no other request is resolving a page of a transaction's locks in a region. The caller must
+    /// hold no latch.
     pub(crate) async fn resolution_turn(&self, region: RegionId, start_ts: Timestamp) -> LatchGuard {
         let name = [region.get().to_be_bytes(), start_ts.0.to_be_bytes()].concat();
         self.0.resolutions.acquire(std::iter::once(name.as_slice())).await

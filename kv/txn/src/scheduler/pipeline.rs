@@ -1,8 +1,8 @@
-//! Pipelined one-phase commits, with which the successive writers of a hot key share an fsync. Source: "Controlled
-//! Lock Violation" (Graefe et al., SIGMOD 2013).
+//! Pipelined one-phase commits, with which the successive writers of a hot key share an fsync. Source:
+//! "Controlled Lock Violation" (Graefe et al., SIGMOD 2013).
 //!
-//! A pipelined commit releases its key latches and locks as soon as it is proposed, and leaves its versions in
-//! `PendingWrites` until it is applied or has failed. Meanwhile:
+//! A pipelined commit releases its key latches and locks as soon as it is proposed, and leaves its versions
+//! in `PendingWrites` until it is applied or has failed. Meanwhile:
 //!
 //! | Request for one of its keys | Behavior |
 //! |---|---|
@@ -145,7 +145,8 @@ impl Drop for Registration {
     }
 }
 
-/// Returns the records of a one-phase commit, unless it changes anything else in storage and so cannot be pipelined.
+/// Returns the records of a one-phase commit, unless it changes anything else in storage and so cannot be
+/// pipelined.
 #[must_use]
 pub fn commit_records(txn: &MvccTxn) -> Option<Vec<PendingRecord>> {
     let record = |modify: &Modify| {
@@ -162,8 +163,8 @@ pub fn commit_records(txn: &MvccTxn) -> Option<Vec<PendingRecord>> {
 }
 
 impl Scheduler {
-    /// Proposes a one-phase commit with these [records](commit_records), releases its locks, and then waits for
-    /// the result.
+    /// Proposes a one-phase commit with these [records](commit_records), releases its locks, and then waits
+    /// for the result.
     ///
     /// # Cancel safety
     ///
@@ -171,7 +172,8 @@ impl Scheduler {
     ///
     /// # Errors
     ///
-    /// Fails with a region error if this write or one of its predecessors is rejected, or its result is undetermined.
+    /// Fails with a region error if this write or one of its predecessors is rejected, or its result is
+    /// undetermined.
     pub async fn finish_pipelined(
         &self,
         ctx: &Context,

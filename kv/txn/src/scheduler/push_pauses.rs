@@ -1,8 +1,9 @@
 //! Pauses of the pushes of `min_commit_ts`.
 //!
-//! A transaction validates its locks between taking a commit timestamp and committing its primary key. A reader that
-//! pushes it meanwhile makes the attempt fail, so under steady reads a slow validation would never succeed. The
-//! committer can therefore ask readers to wait for its next attempt. A pause only delays requests, so it may be lost.
+//! A transaction validates its locks between taking a commit timestamp and committing its primary key. A
+//! reader that pushes it meanwhile makes the attempt fail, so under steady reads a slow validation would
+//! never succeed. The committer can therefore ask readers to wait for its next attempt. A pause only delays
+//! requests, so it may be lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,14 +1,16 @@
-//! Quiet regions: subscribed regions without locks or recent writes, which share one resolved timestamp, so that a round
-//! does nothing for each of them.
+//! Quiet regions: subscribed regions without locks or recent writes, which share one resolved timestamp, so
+//! that a round does nothing for each of them.
 //!
-//! A region becomes quiet when a quorum has acknowledged its leader. The other stores of that quorum become *witnesses*.
-//! The timestamp of a later round holds for every quiet region if, after taking it, the round finds that:
+//! A region becomes quiet when a quorum has acknowledged its leader. The other stores of that quorum become
+//! *witnesses*. The timestamp of a later round holds for every quiet region if, after taking it, the round
+//! finds that:
 //!
 //! 1. the region has applied nothing since it had no locks;
 //! 2. no local peer has changed or given up a write, so this store still leads it;
 //! 3. no peer of a witness has changed, so the quorum has elected no other leader.
 //!
-//! Any doubt *wakes* the region, or all of them. They then take part in the rounds again, so a false alarm is harmless.
+//! Any doubt *wakes* the region, or all of them. They then take part in the rounds again, so a false alarm is
+//! harmless.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -100,8 +102,8 @@ impl SubscribedRegions {
         woken
     }
 
-    /// Wakes the regions that have applied entries, or all if a local peer has changed. Returns the witnesses to check,
-    /// with their expected versions.
+    /// Wakes the regions that have applied entries, or all if a local peer has changed. Returns the witnesses
+    /// to check, with their expected versions.
     pub fn begin_round(&mut self, applied: Vec<RegionId>, local_version: u64) -> BTreeMap<StoreId, u64> {
         self.wake(applied);
         if std::mem::replace(&mut self.local_version, local_version) != local_version {
@@ -110,7 +112,8 @@ impl SubscribedRegions {
         self.witnesses.clone()
     }
 
-    /// Makes the round's timestamp that of the quiet regions, or wakes them all if a witness has not confirmed its version.
+    /// Advances the quiet regions to the round's timestamp, or wakes them all if a witness has not confirmed
+    /// its version.
     pub fn end_round(&mut self, ts: Timestamp, is_witnessed: bool) {
         if !is_witnessed {
             self.wake_all();

@@ -14,10 +14,10 @@
 //! serve reads at S locally. Leaders send it to followers with `CheckLeader`, which also confirms leadership
 //! without a lease. That RPC bypasses Raft, so it does not wake hibernating regions.
 //!
-//! A round covers the active regions, but only a bounded number of hibernating ones, which take turns. A stale read
-//! that finds such a region behind goes to its leader. While change feeds are subscribed,
-//! additional rounds cover their regions, hibernating or not, except that the quiet ones are covered as
-//! a whole.
+//! A round covers the active regions, but only a bounded number of hibernating regions, which take turns. A
+//! stale read that finds such a region behind goes to its leader. While change feeds are subscribed,
+//! additional rounds cover their regions, hibernating or not, except that the quiet regions are covered as a
+//! whole.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -53,7 +53,7 @@ use crate::mvcc::lock::Lock;
 use crate::mvcc::reader::MvccReader;
 use crate::timestamps::StoreTimestamps;
 
-/// Number of read states retained per region, because the newest ones may not be applied locally yet.
+/// Number of read states retained per region, because the newest states may not be applied locally yet.
 const READ_STATES_MAX: usize = 8;
 /// Maximum number of regions whose locks are scanned in one round.
 const SCANS_MAX: usize = 1024;
@@ -125,8 +125,8 @@ impl ResolvedTs {
         self.subscribed.lock().listen()
     }
 
-    /// Returns the resolved timestamp of the quiet regions, and the regions for which it does not hold because they have
-    /// woken since the previous call.
+    /// Returns the resolved timestamp of the quiet regions, and the regions for which it does not hold
+    /// because they have woken since the previous call.
     pub(crate) fn poll_quiet(&self, woken: &WokenRegions) -> (Timestamp, BTreeSet<RegionId>) {
         let subscribed = self.subscribed.lock();
         let woken = std::mem::take(&mut *woken.lock());
@@ -260,8 +260,8 @@ impl Candidate {
     }
 }
 
-/// Advances the resolved timestamps of a store's regions, and serves the requests that depend on them. Cheap to
-/// clone.
+/// Advances the resolved timestamps of a store's regions, and serves the requests that depend on them. Cheap
+/// to clone.
 #[derive(Clone)]
 pub struct Resolver {
     pub(super) raft: Arc<dyn RaftKv>,
@@ -273,8 +273,8 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Advances the resolved timestamps until stopped: those of all regions every `interval`, unless that is zero, and
-    /// those of regions with change feeds more often.
+    /// Advances the resolved timestamps until stopped. A round for all regions runs every `interval`, unless
+    /// `interval` is zero. Rounds for the regions with change feeds run more often.
     pub async fn run(self, interval: Duration, mut stop: watch::Receiver<bool>) {
         let rounds = async {
             let mut all_at = Instant::now() + interval;
@@ -350,8 +350,8 @@ impl Resolver {
         }
     }
 
-    /// Wakes the quiet regions that have changed here, and returns the witnesses of the others. This must follow the reading
-    /// of the in-flight writes, each of which wakes its region before it ends.
+    /// Wakes the quiet regions that have changed here, and returns the witnesses of the others. This must
+    /// follow the reading of the in-flight writes, each of which wakes its region before it ends.
     fn begin_quiet_round(&self) -> BTreeMap<StoreId, u64> {
         let applied = std::mem::take(&mut *self.state.applied.lock());
         self.state.subscribed.lock().begin_round(applied, self.raft.peers_version())
@@ -367,7 +367,8 @@ impl Resolver {
         !join_all(checks).await.contains(&false)
     }
 
-    /// Advances the quiet regions to `ts`, and adds those of the confirmed regions that have been idle for long enough.
+    /// Advances the quiet regions to `ts`, and makes a confirmed region quiet if it has been idle for long
+    /// enough.
     fn end_quiet_round(
         &self,
         ts: Timestamp,
@@ -392,7 +393,8 @@ impl Resolver {
         }
     }
 
-    /// Returns the locally led regions with their bounds, and those whose trackers must read locks from the engine.
+    /// Returns the locally led regions with their bounds, and the regions whose trackers must read locks from
+    /// the engine.
     #[allow(clippy::type_complexity)]
     fn resolve_candidates(
         &self,
@@ -466,8 +468,8 @@ impl Resolver {
         (candidates, outdated)
     }
 
-    /// Returns the encoded bounds of locally led regions that have no lock of a transaction which started at or
-    /// before `max_ts`. Unlike a scan of each region, this wakes none of them. It may omit any region.
+    /// Returns the encoded bounds of locally led regions that have no lock of a transaction which started at
+    /// or before `max_ts`. Unlike a scan of each region, this wakes none of them. It may omit any region.
     ///
     /// # Errors
     ///
@@ -507,8 +509,8 @@ impl Resolver {
         Some(in_memory.is_empty() && stored.is_empty() && memory.is_current())
     }
 
-    /// Returns the candidates whose leadership was confirmed at some point during this call, and the acknowledgements of
-    /// those that have no lease or need witnesses.
+    /// Returns the candidates whose leadership was confirmed at some point during this call, and the
+    /// acknowledgements for the candidates that have no lease or need witnesses.
     async fn confirm_leadership(&self, candidates: Vec<Candidate>) -> (Vec<Candidate>, Acknowledgements) {
         let store_id = self.raft.store_id();
         let is_still_leader = |candidate: &Candidate, require_lease: bool| {

@@ -43,7 +43,8 @@ pub struct TestKv {
     pub is_after_stall: AtomicBool,
     /// A cache to fill between a write's announcement and its visibility.
     pub cache_to_fill: Mutex<Option<Arc<VersionCache>>>,
-    /// While this is locked, taking a snapshot blocks the thread, which simulates a request that computes for long.
+    /// While this is locked, taking a snapshot blocks the thread, which simulates a request that computes for
+    /// long.
     pub snapshot_gate: Mutex<()>,
     /// The writes of `write_after`, which wait for [`TestKv::finish_next`].
     queued: Mutex<VecDeque<(WriteData, Vec<FailureFlag>, WriteCallback)>>,
@@ -65,7 +66,8 @@ impl TestKv {
     pub fn new() -> Arc<Self> {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::default()).unwrap();
-        // The engine is empty. With a bound, the checks for late requests skip reads as they do in a running store.
+        // The engine is empty. With a bound, the checks for late requests skip reads as they do in a running
+        // store.
         engine.bound_files(engine.file_set().unwrap(), Timestamp::ZERO).unwrap();
         let region = metapb::Region {
             id: 1,

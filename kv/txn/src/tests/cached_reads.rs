@@ -164,7 +164,8 @@ impl History {
         from_cache == from_engine && self.locking_reads_agree(from, to)
     }
 
-    /// Returns whether the cache gives locking reads of some keys the engine's values, and covers its timestamps.
+    /// Returns whether the cache gives locking reads of some keys the engine's values, and covers its
+    /// timestamps.
     fn locking_reads_agree(&self, from: usize, to: usize) -> bool {
         let scheduler = &self.harness.scheduler;
         let start_ts = Timestamp(self.ts + 1);

@@ -8,7 +8,8 @@ use super::pessimistic::pessimistic_prewrite;
 use super::{TxnHarness, b, lock_request, mutation, prewrite_request, put};
 use crate::commands;
 
-/// Returns the status of transaction 10 after forcing a decision, as a resolver does once its locks have expired.
+/// Returns the status of transaction 10 after forcing a decision, as a resolver does once its locks have
+/// expired.
 async fn decide(s: &TxnHarness, primary: &str) -> CheckTxnStatusResponse {
     let request = CheckTxnStatusRequest {
         primary_key: b(primary),

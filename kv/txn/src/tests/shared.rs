@@ -250,7 +250,8 @@ async fn async_commit_has_shared_locks_only_on_secondary_keys() {
     assert!(commit_ts > 12);
     s.commit(12, commit_ts, &["p"]).await.unwrap();
 
-    // Once another holder has replaced the marker, a late copy takes the lock again. It can still be resolved.
+    // Once another holder has replaced the marker, a late copy takes the lock again. It can still be
+    // resolved.
     s.commit(10, commit_ts + 1, &["p"]).await.unwrap();
     s.expect("p", commit_ts + 10, Some("1")).await;
     assert!(s.prewrite(request(12, "row", true)).await.unwrap().min_commit_ts > commit_ts);

@@ -46,7 +46,7 @@ fn future_timestamp(ts: Timestamp) -> Error {
     Error::InvalidRequest(format!("timestamp {ts} is in the future"))
 }
 
-/// Allocates timestamps, validates those of clients, and raises `max_ts` to the valid ones.
+/// Allocates timestamps, validates the timestamps of clients, and raises `max_ts` accordingly.
 pub struct StoreTimestamps {
     source: Arc<dyn TimestampSource>,
     pd_clock: PdClock,
@@ -148,9 +148,9 @@ impl StoreTimestamps {
         Ok(())
     }
 
-    /// Checks that PD's timestamps have reached that of an untrusted caller. Unlike [`Self::observe_ts`],
-    /// this trusts no estimate, so it asks PD unless the store has seen a later timestamp. It waits for a
-    /// timestamp that is only slightly ahead, as one derived from the caller's own clock may be.
+    /// Checks that PD has reached the timestamp of an untrusted caller. Unlike [`Self::observe_ts`], this
+    /// trusts no estimate, so it asks PD unless the store has seen a later timestamp. It waits for a
+    /// timestamp that is only slightly ahead, as a timestamp from the caller's own clock may be.
     ///
     /// # Errors
     ///

@@ -15,7 +15,9 @@ use crate::read::replica::{ReadScope, read_snapshot};
 use crate::scheduler::Scheduler;
 use crate::scheduler::locking::report_locks;
 
-/// Reads one key at a timestamp. Unlike on TiKV, a read of the latest version does not pass a primary lock.
+/// Reads one key at a timestamp. A read of the latest version (`Timestamp::MAX`) is blocked by a
+/// transaction's primary lock as by its other locks. TiKV instead ignores the primary lock of a two-phase
+/// commit, and orders such a read before that commit.
 ///
 /// # Errors
 ///

@@ -1,7 +1,7 @@
 //! Follows the index entries of a scan or a batch get to their rows, which saves the client a request.
 //!
-//! This is best effort. The client itself reads a row that is locked, lies in a region that another store leads,
-//! or does not fit in the response.
+//! This is best effort. The client itself reads a row that is locked, lies in a region that another store
+//! leads, or does not fit in the response.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::scheduler::Scheduler;
 
-/// Returns the row key of each index entry, up to the first pair that is not an index entry. The caller supplies
-/// this function, because the format of an index entry belongs to the SQL layer.
+/// Returns the row key of each index entry, up to the first pair that is not an index entry. The caller
+/// supplies this function, because the format of an index entry belongs to the SQL layer.
 pub type RowKeyDecoder = fn(&RowLookup, &[KvPair]) -> Vec<Key>;
 
 /// The rows to read in one region.
@@ -25,7 +25,8 @@ struct RegionRows {
     positions: Vec<usize>,
 }
 
-/// Returns the row of each entry, or an empty pair if it was not read. `ctx` is that of the entries' region.
+/// Returns the row of each entry, or an empty pair if it was not read. `ctx` addresses the region of the
+/// entries.
 pub(super) async fn rows_of_entries(
     scheduler: &Scheduler,
     ctx: &Context,

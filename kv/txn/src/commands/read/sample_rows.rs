@@ -19,8 +19,8 @@ use crate::scheduler::blocking::run_for;
 ///
 /// # Errors
 ///
-/// Fails if the range or a rate is invalid, a key is locked or the timestamp is below the GC safe point, or on a
-/// region error.
+/// Fails if the range or a rate is invalid, a key is locked or the timestamp is below the GC safe point, or
+/// on a region error.
 pub fn sample_rows<'a>(
     scheduler: &'a Scheduler,
     req: &'a SampleRowsRequest,

@@ -106,7 +106,8 @@ async fn scan_engine(
         };
         scan = run_for(ctx, work).await??;
     }
-    // Long scans of whole rows would crowd out the keys that are read often. Many short ranges are no long scan.
+    // Long scans of whole rows would crowd out the keys that are read often. Many short ranges are no long
+    // scan.
     let started_ranges = 1 + req.more_ranges.len() - scan.ranges.len();
     let complete_ranges = started_ranges.saturating_sub(usize::from(!scan.has_room()));
     let has_short_ranges = scan.pairs.len() <= INLINE_SCAN_LIMIT as usize * complete_ranges;

@@ -1,5 +1,5 @@
-//! CLOCK eviction: a hand sweeps over the entries of all regions, and removes those that were not read since it last
-//! passed them. Source: Corbató, "A Paging Experiment with the Multics System" (1968).
+//! CLOCK eviction: a hand sweeps over the entries of all regions, and removes the entries that were not read
+//! since the hand last passed them. Source: Corbató, "A Paging Experiment with the Multics System" (1968).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,8 +1,8 @@
 //! Decides when a miss leads to a fill, and where the fill starts.
 //!
 //! A fill starts a little before the missed key. That serves descending scans, and closes the short gaps that
-//! random reads would otherwise leave between chunks. In a region that keeps missing, it also reads
-//! ahead, as long as memory and CPU time are plentiful. Otherwise a fill waits until the misses have cost about as much
+//! random reads would otherwise leave between chunks. In a region that keeps missing, it also reads ahead, as
+//! long as memory and CPU time are plentiful. Otherwise a fill waits until the misses have cost about as much
 //! as it does, which bounds the work that is wasted on keys that are not read again.
 
 use std::sync::atomic::Ordering;
@@ -23,20 +23,21 @@ fn records_before() -> usize {
 const MISSES_PER_CHUNK_AHEAD: u32 = 32;
 const CHUNKS_AHEAD_MAX: u32 = 16;
 
-/// The cost of a fill, in the unit of [`VersionCache::earns_fill`]. It is prime, so that the fills do not always go to
-/// the same key of a repeated statement.
+/// The cost of a fill, in the unit of [`VersionCache::earns_fill`]. It is prime, so that the fills do not
+/// always go to the same key of a repeated statement.
 fn fill_cost() -> u32 {
     if in_unit_tests!() { 7 } else { 127 }
 }
 
-/// The same while the cache is full. A fill then displaces as many keys as it adds, and gains nothing unless reads are skewed.
+/// The cost of a fill while the cache is full. A fill then displaces as many keys as it adds, and gains
+/// nothing unless reads are skewed.
 fn displacing_fill_cost() -> u32 {
     if in_unit_tests!() { fill_cost() } else { 1021 }
 }
 
 impl VersionCache {
-    /// Accounts for a miss of the given cost, and returns whether the misses have now paid for a fill. Reading one
-    /// key from the engine costs about 4.
+    /// Accounts for a miss of the given cost, and returns whether the misses have now paid for a fill.
+    /// Reading one key from the engine costs about 4.
     pub fn earns_fill(&self, cost: u32) -> bool {
         let SharedQuota { bytes, bytes_max } = &*self.quota;
         let is_full = bytes.load(Ordering::Relaxed) > bytes_max.load(Ordering::Relaxed) / 8 * 7;
@@ -52,8 +53,8 @@ impl VersionCache {
         bytes.load(Ordering::Relaxed) <= bytes_max.load(Ordering::Relaxed) / 4 * 3
     }
 
-    /// Loads an encoded key and its neighbors on both sides, unless they are cached, and further chunks if it `reads_ahead`. `snapshot` takes a new
-    /// snapshot of the region, if it can.
+    /// Loads an encoded key and its neighbors on both sides, unless they are cached, and further chunks if it
+    /// `reads_ahead`. `snapshot` takes a new snapshot of the region, if it can.
     ///
     /// # Errors
     ///

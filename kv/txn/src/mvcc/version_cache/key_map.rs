@@ -1,7 +1,7 @@
 //! An ordered map with byte keys, laid out as the two lowest levels of a B+ tree.
 //!
-//! Unlike a `BTreeMap`, it allocates nothing per key, has full leaves after a sequential load, and replaces a key
-//! range by moving whole leaves. A fill therefore builds its entries before it takes the cache's lock.
+//! Unlike a `BTreeMap`, it allocates nothing per key, has full leaves after a sequential load, and replaces a
+//! key range by moving whole leaves. A fill therefore builds its entries before it takes the cache's lock.
 //!
 //! Invariant: no leaf is empty.
 
@@ -42,7 +42,8 @@ struct Leaf<V> {
     heads: Vec<u32>,
 }
 
-/// Returns the four bytes that follow a prefix. Keys with that prefix and different heads are ordered by them.
+/// Returns the four bytes that follow a prefix. Keys with that prefix and different heads are ordered by
+/// them.
 fn head(key: &[u8], prefix_len: usize) -> u32 {
     (prefix_len..prefix_len + 4)
         .fold(0, |head, at| head << 8 | key.get(at).map_or(0, |byte| u32::from(*byte)))
@@ -185,8 +186,8 @@ impl<V> KeyMap<V> {
         }
     }
 
-    /// Returns the first entry at or after `key`. `last_leaf` is tried first and then updated, which makes a series
-    /// of nearby keys cheap; any value is correct.
+    /// Returns the first entry at or after `key`. `last_leaf` is tried first and then updated, which makes a
+    /// series of nearby keys cheap; any value is correct.
     pub(super) fn seek(&self, key: &[u8], last_leaf: &mut usize) -> Option<(&[u8], &V)> {
         let (leaf, index) = self.position(key, *last_leaf);
         *last_leaf = leaf;
@@ -251,7 +252,8 @@ impl<V> KeyMap<V> {
         last.insert(last.len(), key, value);
     }
 
-    /// Replaces the entries in `[from, to)` with those of `new`, which must lie in that range, and returns them.
+    /// Replaces the entries in `[from, to)` with the entries of `new`, which must lie in that range. Returns
+    /// the replaced entries.
     pub(super) fn replace(&mut self, from: &[u8], to: &[u8], mut new: KeyMap<V>) -> KeyMap<V> {
         if let Some(last) = new.leaves.last_mut() {
             last.shrink_to_fit();
@@ -270,8 +272,8 @@ impl<V> KeyMap<V> {
         KeyMap { leaves: replaced, last_leaf: 0 }
     }
 
-    /// Removes the entries that `keep` rejects from a few leaves, starting with that of `from`. Returns the first key
-    /// after those leaves.
+    /// Removes the entries that `keep` rejects from a few leaves, starting with the leaf that holds `from`.
+    /// Returns the first key after those leaves.
     pub(super) fn retain_from(
         &mut self,
         from: &[u8],

@@ -4,16 +4,17 @@
 //! A cache hit opens no cursors over versions, locks or LSM levels. The keys of a region are ordered, and
 //! each entry records whether any key can lie between it and its predecessor (`continuous`), so range reads
 //! are served too, as in ScyllaDB's row cache. A point read or lock request that misses adds its own key
-//! ([`RowLoader`]), and repeated misses load whole chunks of the key space ([`VersionCache::fill_around`]). Entries are
-//! evicted by the CLOCK algorithm ([`VersionCaches::evict`]).
+//! ([`RowLoader`]), and repeated misses load whole chunks of the key space ([`VersionCache::fill_around`]).
+//! Entries are evicted by the CLOCK algorithm ([`VersionCaches::evict`]).
 //!
 //! Invariant: every entry matches the engine. The region's apply thread reports each change twice: before it
 //! is visible in the engine (the key has a pending change, so reads go to the engine), and after it is
 //! visible (the entry is updated). Keys that change during a fill are recorded and marked unknown afterwards.
 //!
-//! A snapshot read is served if the newest version is at or below its timestamp and the key is not locked. This is
-//! sufficient: any transaction that later commits below that timestamp already holds a lock, either here or
-//! among the in-flight writes, which the read checks first. For a follower, its read index has covered those.
+//! A snapshot read is served if the newest version is at or below its timestamp and the key is not locked.
+//! This is sufficient: any transaction that later commits below that timestamp already holds a lock, either
+//! here or among the in-flight writes, which the read checks first. For a follower, its read index has
+//! covered those.
 
 mod chunk;
 mod eviction;
@@ -95,7 +96,7 @@ struct Entry {
     /// Timestamp of the newest Lock or Rollback record.
     lock_or_rollback_ts: Timestamp,
     cached: CachedValue,
-    /// No key with versions lies between the previous entry and this one.
+    /// No key with versions lies between the previous entry and this entry.
     continuous: bool,
     /// The key's record in the lock column family.
     lock: Option<Box<[u8]>>,
@@ -103,7 +104,7 @@ struct Entry {
     pending_changes: u32,
     /// The entry was read since eviction last passed it.
     is_referenced: AtomicBool,
-    /// The key and value share their allocation with those of other entries.
+    /// The key and value share their allocation with other entries.
     is_in_arena: bool,
 }
 
@@ -149,15 +150,16 @@ struct CacheState {
 pub enum CacheMiss {
     /// This key, or the gap next to it in the direction of the scan, is not cached.
     Unknown(Vec<u8>),
-    /// The read needs an older version, the key is locked or has a pending change, the value is too long, a scan
-    /// meets too many deleted keys, or the region has split or merged since the request was validated.
+    /// The read needs an older version, the key is locked or has a pending change, the value is too long, a
+    /// scan meets too many deleted keys, or the region has split or merged since the request was validated.
     Other,
 }
 
 /// The version cache of one region.
 pub struct VersionCache {
     state: RwLock<CacheState>,
-    /// Region epoch version. Everything in the cache was read under it. It changes only while `state` is locked.
+    /// Region epoch version. Everything in the cache was read under it. It changes only while `state` is
+    /// locked.
     epoch_version: AtomicU64,
     /// The cache may have entries, or a fill is in progress.
     is_active: AtomicBool,
@@ -169,10 +171,11 @@ pub struct VersionCache {
     quota: Arc<SharedQuota>,
 }
 
-/// A cache as seen by a request with a certain region epoch. All lookups go through a view, and so must all loads.
+/// A cache as seen by a request with a certain region epoch. All lookups go through a view, and so must all
+/// loads.
 ///
-/// The keys outside a region look absent in its cache. A request may stall after its validation, so its lookups miss
-/// once the cache belongs to a later epoch.
+/// The keys outside a region look absent in its cache. A request may stall after its validation, so its
+/// lookups miss once the cache belongs to a later epoch.
 #[derive(Clone)]
 pub struct CacheView {
     cache: Arc<VersionCache>,
@@ -241,8 +244,9 @@ impl VersionCaches {
         self.regions.get(&region_id).map(|cache| Arc::clone(&cache))
     }
 
-    /// Creates a cache for a region, unless it has one, and returns the region's cache. Returns `None` if caching is
-    /// disabled. A second cache could become the region's observer in the middle of a batch, and miss its changes.
+    /// Creates a cache for a region, unless it has one, and returns the region's cache. Returns `None` if
+    /// caching is disabled. A second cache could become the region's observer in the middle of a batch, and
+    /// miss its changes.
     pub fn create(&self, region_id: RegionId) -> Option<Arc<VersionCache>> {
         if self.quota.bytes_max.load(Ordering::Relaxed) == 0 {
             return None;
@@ -375,7 +379,8 @@ impl CacheState {
         (std::mem::take(&mut self.entries), std::mem::take(&mut self.bytes))
     }
 
-    /// Returns the entry of `key`. If it has none, the error tells whether it lies in a gap that is known to be empty.
+    /// Returns the entry of `key`. If it has none, the error tells whether it lies in a gap that is known to
+    /// be empty.
     fn find(&self, key: &[u8]) -> std::result::Result<&Entry, bool> {
         self.find_near(key, &mut 0)
     }
@@ -401,9 +406,9 @@ impl VersionCache {
         }
     }
 
-    /// Returns the view of a request whose region epoch was validated, and clears the cache if that epoch is newer. A
-    /// merge is applied before the larger range is published, so a fill in between records a region end that is no
-    /// longer correct.
+    /// Returns the view of a request whose region epoch was validated, and clears the cache if that epoch is
+    /// newer. A merge is applied before the larger range is published, so a fill in between records a region
+    /// end that is no longer correct.
     #[must_use]
     pub fn view(self: Arc<Self>, ctx: &Context) -> CacheView {
         let epoch_version = ctx.region_epoch.unwrap_or_default().version;
@@ -494,8 +499,8 @@ impl CacheView {
         is_newest.then_some(Some((entry.commit_ts, write)))
     }
 
-    /// Returns the persisted locks of an encoded key, or `None` on a cache miss. The caller must hold the key's latch.
-    /// See [`CacheView::newest`] for `last_leaf`.
+    /// Returns the persisted locks of an encoded key, or `None` on a cache miss. The caller must hold the
+    /// key's latch. See [`CacheView::newest`] for `last_leaf`.
     #[must_use]
     pub fn locks(&self, key: &[u8], last_leaf: &mut usize) -> Option<KeyLocks> {
         match self.current_state().ok()?.find_near(key, last_leaf) {
@@ -772,7 +777,8 @@ impl RecordObserver for VersionCache {
             }
             if let Some(entry) = state.entries.get_mut(&key) {
                 let bytes = entry.bytes(&key);
-                // A rollback can rewrite an old version, beneath a deletion of which a fill has kept no entry.
+                // A rollback can rewrite an old version, beneath a deletion of which a fill has kept no
+                // entry.
                 let may_be_deleted = entry.commit_ts.is_zero()
                     && matches!(change, CacheChange::Version { commit_ts, .. } if commit_ts <= state.read_ts_min);
                 entry.apply(if may_be_deleted { CacheChange::Unknown } else { change });

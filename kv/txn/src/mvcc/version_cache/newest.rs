@@ -1,9 +1,9 @@
 //! Serves locking reads, which want the newest version of a key whatever its timestamp and its locks.
 //!
-//! The caller holds a latch on what it reads, so no transaction changes it meanwhile. Besides the versions, it learns a
-//! timestamp that none of their keys' records exceeds. A fill keeps no entries for deleted keys, so there the bound is
-//! that of the whole region. It is used only if it precedes the caller's start timestamp, so that it can neither hide a
-//! record of that transaction nor raise its commit timestamp.
+//! The caller holds a latch on what it reads, so no transaction changes it meanwhile. Besides the versions,
+//! it learns a timestamp that none of their keys' records exceeds. A fill keeps no entries for deleted keys,
+//! so there the bound is that of the whole region. It is used only if it precedes the caller's start
+//! timestamp, so that it can neither hide a record of that transaction nor raise its commit timestamp.
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
@@ -34,8 +34,8 @@ impl Entry {
 }
 
 impl CacheView {
-    /// Returns the newest version of an encoded key for transaction `start_ts`, or `None` on a miss. `last_leaf` speeds
-    /// up a series of nearby keys, and may have any value.
+    /// Returns the newest version of an encoded key for transaction `start_ts`, or `None` on a miss.
+    /// `last_leaf` speeds up a series of nearby keys, and may have any value.
     #[must_use]
     pub fn newest(&self, key: &[u8], start_ts: Timestamp, last_leaf: &mut usize) -> Option<Newest> {
         let state = self.current_state().ok()?;
@@ -50,8 +50,8 @@ impl CacheView {
         Some((entry.newest_ts().max(deleted_by), put))
     }
 
-    /// Passes the newest pairs in `[lower, upper)` (encoded keys) to `visitor` until it returns false. Returns a
-    /// timestamp that no record up to there exceeds. The range must lie within the region.
+    /// Passes the newest pairs in `[lower, upper)` (encoded keys) to `visitor` until it returns false.
+    /// Returns a timestamp that no record up to there exceeds. The range must lie within the region.
     ///
     /// # Errors
     ///

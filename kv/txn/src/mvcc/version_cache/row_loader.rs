@@ -1,7 +1,8 @@
 //! Adds single keys to the version cache, as part of the request that reads them.
 //!
-//! Many loads run at once, so unlike a fill they do not collect the keys that change meanwhile. Each instead checks
-//! a table with the time of the last change for each hash value, and discards its entry if it may be outdated.
+//! Many loads run at once, so unlike a fill they do not collect the keys that change meanwhile. Each instead
+//! checks a table with the time of the last change for each hash value, and discards its entry if it may be
+//! outdated.
 
 use std::sync::atomic::Ordering;
 
@@ -68,14 +69,14 @@ impl RowLoader {
         Some(RowLoader { cache, generation, created_at })
     }
 
-    /// Returns the encoded form of those of `keys` that are not cached.
+    /// Returns the `keys` that are not cached, in encoded form.
     #[must_use]
     pub fn uncached(&self, keys: &[Key]) -> Vec<Vec<u8>> {
         let state = self.cache.state.read();
         keys.iter().map(Key::encoded).filter(|key| state.is_unknown(key)).map(<[u8]>::to_vec).collect()
     }
 
-    /// Loads those of `keys` that are in the snapshot's region and not cached.
+    /// Loads the `keys` that are in the snapshot's region and not cached.
     ///
     /// # Errors
     ///
