@@ -162,7 +162,8 @@ fn coalesce(batches: Vec<RecordBatch>, schema: &SchemaRef) -> Result<Vec<RecordB
         bytes += last.columns().iter().map(dictionary::decoded_size).sum::<usize>();
         let fits = rows + next.num_rows() <= BATCH_ROWS_MAX && bytes < COALESCE_BYTES_MAX;
         if !fits {
-            (rows, bytes) = (0, 0);
+            rows = 0;
+            bytes = 0;
         }
         fits
     };

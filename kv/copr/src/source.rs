@@ -255,7 +255,9 @@ impl BatchSource {
                 block,
             ),
         };
-        if let (Err(Error::Unreadable(error)), Some(reader)) = (&result, &self.cache_reader) {
+        if let Err(Error::Unreadable(error)) = &result
+            && let Some(reader) = &self.cache_reader
+        {
             tracing::warn!(%error, "failed to read a column cache spill file; reading from the engine instead");
             reader.evict(&block);
             return self.read_to(&block.range.end, 0);

@@ -244,7 +244,8 @@ impl DiskState {
     /// Records the duration of a Raft log sync.
     pub(crate) fn record_sync(&self, duration: Duration) {
         let (count, total) = &mut *self.syncs.lock();
-        (*count, *total) = (count.saturating_add(1), *total + duration);
+        *count = count.saturating_add(1);
+        *total = *total + duration;
     }
 
     /// Sets the free space, and evaluates the syncs of the last `elapsed`.

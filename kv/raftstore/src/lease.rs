@@ -95,7 +95,8 @@ impl Pledge {
     pub(crate) fn tick(&mut self) -> usize {
         let renewals = Some(self.support.state.load(Ordering::SeqCst) & !WITHDRAWN);
         if self.renewals != renewals {
-            (self.renewals, self.unrenewed_ticks) = (renewals, 0);
+            self.renewals = renewals;
+            self.unrenewed_ticks = 0;
         }
         self.unrenewed_ticks = self.unrenewed_ticks.saturating_add(1);
         self.unrenewed_ticks
@@ -323,7 +324,8 @@ impl LeaderLease {
         let mut state = self.0.write();
         let voter = &mut state.voters[position];
         assert!(voter.id == peer.id(), "another thread has changed the voters of a lease");
-        (voter.epoch, voter.expiry) = (Some(epoch), Some(expiry));
+        voter.epoch = Some(epoch);
+        voter.expiry = Some(expiry);
     }
 }
 

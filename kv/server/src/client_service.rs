@@ -117,7 +117,8 @@ fn redact_deadlock(error: &mut KeyError) {
     let Some(deadlock) = &mut error.deadlock else { return };
     deadlock.wait_chain.retain(|entry| is_unreserved(&entry.key));
     if TXN_KEYS.contains(&deadlock.deadlock_key) {
-        (deadlock.deadlock_key, deadlock.deadlock_key_hash) = (Bytes::new(), 0);
+        deadlock.deadlock_key = Bytes::new();
+        deadlock.deadlock_key_hash = 0;
     }
 }
 

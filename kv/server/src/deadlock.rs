@@ -200,9 +200,10 @@ impl Deadlock for DeadlockService {
                         Ok(Some(request)) => session.detector.handle(session.id, request),
                         Ok(None) | Err(_) => return,
                     },
-                    _ = role_poll.tick() => match session.detector.is_local() {
-                        true => Ok(None),
-                        false => Err(Status::failed_precondition("this store is not the deadlock detector")),
+                    _ = role_poll.tick() => if session.detector.is_local() {
+                        Ok(None)
+                    } else {
+                        Err(Status::failed_precondition("this store is not the deadlock detector"))
                     },
                     _ = stop.wait_for(|stop| *stop) => return,
                 };

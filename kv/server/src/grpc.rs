@@ -111,9 +111,10 @@ macro_rules! unary {
                 let is_client = is_client(&request);
                 let request = request.into_inner();
                 check_cluster(&self.service, request.context.as_ref())?;
-                let response = match is_client {
-                    true => detect_polls(Box::pin(ClientService(&self.service).$open(request))).await,
-                    false => detect_polls(Box::pin(self.service.$open(request))).await,
+                let response = if is_client {
+                    detect_polls(Box::pin(ClientService(&self.service).$open(request))).await
+                } else {
+                    detect_polls(Box::pin(self.service.$open(request))).await
                 };
                 Ok(Response::new(response))
             })*

@@ -91,19 +91,22 @@ impl Verifier {
         match result {
             Ok(false) => {}
             Ok(true) => {
-                (state.finished, state.error) = (requests, None);
+                state.finished = requests;
+                state.error = None;
                 let label = [self.raft.store_id().to_string()];
                 metrics::LAST_VERIFICATION
                     .with_label_values(&label)
                     .set((rutile_base::clock::now_ms() / 1000) as i64);
             }
             Err(error @ Error::Corruption(_)) => {
-                (state.finished, state.damage) = (requests, Some(error.to_string()));
+                state.finished = requests;
+                state.damage = Some(error.to_string());
                 drop(state);
                 self.raft.engine().report_damage(&error);
             }
             Err(error) => {
-                (state.finished, state.error) = (requests, Some(error.to_string()));
+                state.finished = requests;
+                state.error = Some(error.to_string());
                 drop(state);
                 tracing::warn!(%error, "cannot verify the store's files");
             }

@@ -32,7 +32,8 @@ impl World {
         world.run_for(60);
         for i in 0..3 {
             let config = &mut world.nodes[i].raft_config;
-            (config.election_ticks, config.hibernate_ticks) = (100, 8);
+            config.election_ticks = 100;
+            config.hibernate_ticks = 8;
             world.crash(i, MS);
         }
         world.elect_leader();
@@ -109,7 +110,9 @@ impl World {
     fn request_pre_vote(&self, candidate: usize, voter: usize, term: u64) {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgRequestPreVote);
-        (message.term, message.log_term, message.index) = (term + 2, term, 1_000_000);
+        message.term = term + 2;
+        message.log_term = term;
+        message.index = 1_000_000;
         self.inject(candidate, voter, message);
     }
 
@@ -121,7 +124,8 @@ impl World {
             |i: usize| *region.peers.iter().find(|p| p.store_id() == self.nodes[i].id).expect("a member");
         let from = peer(sender);
         let to = peer(receiver);
-        (message.from, message.to) = (from.id, to.id);
+        message.from = from.id;
+        message.to = to.id;
         live.router.step(RaftMessage {
             region_id: region.id,
             from_peer: Some(from),
@@ -197,7 +201,8 @@ fn lease_is_respected_after_a_message_from_a_later_term() {
     check_lease_is_respected(|world, follower| {
         let mut rejection = Message::default();
         rejection.set_msg_type(MessageType::MsgRequestPreVoteResponse);
-        (rejection.term, rejection.reject) = (world.leadership().expect("there is a leader").1 + 1, true);
+        rejection.term = world.leadership().expect("there is a leader").1 + 1;
+        rejection.reject = true;
         world.inject(FOLLOWERS[0] + FOLLOWERS[1] - follower, follower, rejection);
     });
 }

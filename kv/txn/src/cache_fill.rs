@@ -105,10 +105,12 @@ impl FillRequest {
         };
         for key in keys {
             let fill = || cache.fill_around(key, *reads_ahead, snapshot);
-            let filled = match *reads_ahead {
-                true if may_read_ahead(cache) => background::use_idle_cpu(fill),
-                false if cache.has_capacity() => fill(),
-                _ => break,
+            let filled = if *reads_ahead && may_read_ahead(cache) {
+                background::use_idle_cpu(fill)
+            } else if !*reads_ahead && cache.has_capacity() {
+                fill()
+            } else {
+                break;
             };
             if let Err(error) = filled {
                 // Each read near a gap ends here.

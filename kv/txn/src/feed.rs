@@ -233,7 +233,8 @@ impl Feed {
         for region_id in woken {
             let Some(parked) = self.parked.remove(&region_id) else { continue };
             for mut subscription in parked.subscriptions {
-                (subscription.sent, subscription.advanced_at) = (subscription.sent.max(quiet_sent), now);
+                subscription.sent = subscription.sent.max(quiet_sent);
+                subscription.advanced_at = now;
                 self.send(SubscriptionEvent { id: subscription.id, awake: true, ..Default::default() }).await;
                 subscriptions.push(subscription);
             }
@@ -343,7 +344,8 @@ impl Feed {
         if subscription.buffer.late_commit().is_some() {
             return Ok(());
         }
-        (subscription.sent, subscription.advanced_at) = (resolved, Instant::now());
+        subscription.sent = resolved;
+        subscription.advanced_at = Instant::now();
         self.send(SubscriptionEvent { id, resolved_ts: resolved.0, ..Default::default() }).await;
         Ok(())
     }

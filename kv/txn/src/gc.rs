@@ -250,7 +250,8 @@ pub(crate) fn find_garbage(snapshot: &RegionSnapshot, sweep: &mut GcProgress) ->
                 break;
             }
             encoded.clone_into(&mut current);
-            (covered, follows_recent) = (false, false);
+            covered = false;
+            follows_recent = false;
         }
         sweep.records += 1;
         read_bytes += cursor.key().len() + cursor.value().len();

@@ -327,7 +327,9 @@ impl EngineIterator {
         step: impl Fn(&mut RawIterator),
         seek: impl Fn(&mut RawIterator, &[u8]),
     ) -> Result<bool> {
-        if let (Some(cache_only), Some((key, _))) = (&mut self.cache_only, self.pair) {
+        if let Some(cache_only) = &mut self.cache_only
+            && let Some((key, _)) = self.pair
+        {
             key.clone_into(&mut cache_only.previous_key);
         }
         step(&mut self.raw);

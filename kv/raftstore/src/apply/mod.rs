@@ -282,7 +282,8 @@ impl Applier {
                 self.on_new_term(&ready, entry.term);
             }
             self.exec(&mut ready, &entry, callback);
-            (ready.applied_index, ready.applied_term) = (entry.index, entry.term);
+            ready.applied_index = entry.index;
+            ready.applied_term = entry.term;
             if !ready.dirty {
                 ready.dirty = true;
                 self.dirty.push(region_id);

@@ -68,7 +68,8 @@ impl Peer {
     pub(crate) fn take_committed(&mut self, tasks: &mut Vec<ApplyTask>) {
         let queued_at = Instant::now();
         tasks.extend(self.committed.tasks.drain(..).map(|task| ApplyTask { queued_at, ..task }));
-        (self.committed.bytes, self.committed.is_urgent) = (0, false);
+        self.committed.bytes = 0;
+        self.committed.is_urgent = false;
     }
 
     /// Sends the committed entries at once, so that they precede the next message to the apply thread.

@@ -65,7 +65,8 @@ impl Peer {
         // A split may replace an uninitialized peer, which would lose its pledge.
         let may_pledge = self.is_initialized();
         let watch = &mut self.leader_watch;
-        (watch.silent_ticks, watch.lost) = (0, None);
+        watch.silent_ticks = 0;
+        watch.lost = None;
         if may_pledge && watch.pledge.as_ref().is_none_or(|pledge| !pledge.supports(term)) {
             watch.pledge = Some(ctx.leases.pledge(from.store_id(), term));
         }

@@ -171,7 +171,9 @@ impl Peer {
         if let Some(region_id) = self.merge.as_ref().and_then(|merge| merge.waiting_target) {
             let _ = ctx.apply_sender(region_id).send(ApplyMsg::Resume { region_id });
         }
-        (self.merge, self.pending_prepares, self.merging_source) = (None, 0, None);
+        self.merge = None;
+        self.pending_prepares = 0;
+        self.merging_source = None;
         self.needs_snapshot = false;
         self.pending_splits = 0;
     }
@@ -249,7 +251,8 @@ impl Peer {
         let Some(merge) = &mut self.merge else { return };
         merge.ticks += 1;
         let Some(state) = merge.state.as_ref().filter(|_| merge.ticks % OFFER_TICKS == 1) else { return };
-        let (Some(expected), commit) = (&state.target, state.commit) else { return };
+        let Some(expected) = &state.target else { return };
+        let commit = state.commit;
         let local_target = ctx.registry.get(expected.id()).map(|target| target.delegate());
         match local_target.filter(|target| epoch(&target.region) == epoch(expected)) {
             Some(target) if target.is_leader => {
@@ -387,7 +390,8 @@ impl Peer {
         let decode = |e: &bytes::Bytes| <Entry as protobuf::Message>::parse_from_bytes(e).ok();
         let missing: Vec<Entry> =
             commit.entries.iter().filter_map(decode).filter(|e| e.index > committed).collect();
-        let (Some(first), Some(last)) = (missing.first(), missing.last()) else { return false };
+        let Some(first) = missing.first() else { return false };
+        let Some(last) = missing.last() else { return false };
         let index = first.index - 1;
         // Local entries after this index may differ from the committed entries.
         let verified_index = committed.max(commit.min_index).min(self.raft.raft.raft_log.last_index());

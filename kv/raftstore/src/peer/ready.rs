@@ -134,7 +134,8 @@ impl Peer {
 
     /// Queues committed entries, which the store thread collects in its round.
     pub(super) fn schedule_apply(&mut self, ctx: &StoreContext, entries: Vec<Entry>) {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        let Some(first) = entries.first() else { return };
+        let Some(last) = entries.last() else { return };
         assert!(
             first.index == self.last_applying_index + 1,
             "region {} commits entry {} after {}",

@@ -65,7 +65,8 @@ fn append_violation(message: &Message) -> Option<&'static str> {
         if !is_decodable(entry) {
             return Some("undecodable entry");
         }
-        (index, term) = (entry.index, entry.term);
+        index = entry.index;
+        term = entry.term;
     }
     None
 }
@@ -111,7 +112,10 @@ mod tests {
     fn message(kind: MessageType, index: u64, commit: u64) -> Message {
         let mut message = Message::default();
         message.set_msg_type(kind);
-        (message.term, message.log_term, message.index, message.commit) = (7, 5, index, commit);
+        message.term = 7;
+        message.log_term = 5;
+        message.index = index;
+        message.commit = commit;
         message
     }
 

@@ -271,7 +271,9 @@ impl Probe {
             let mut keys = 1;
             for _ in 1..range_keys_max() {
                 let Some((key, ts)) = deleted.next_if(precedes_next) else { break };
-                (last, newest_ts, keys) = (key, newest_ts.max(*ts), keys + 1);
+                last = key;
+                newest_ts = newest_ts.max(*ts);
+                keys = keys + 1;
             }
             let reaches_next = !deleted.peek().is_some_and(precedes_next);
             let end = next.filter(|next| reaches_next && *next <= verified.end);

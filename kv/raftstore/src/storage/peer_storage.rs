@@ -194,7 +194,8 @@ impl PeerStorage {
 
     /// Resets the log to start after a snapshot. The caller persists the change.
     pub(crate) fn restore(&mut self, truncated: RaftTruncatedState) {
-        (self.last_index, self.last_term) = (truncated.index, truncated.term);
+        self.last_index = truncated.index;
+        self.last_term = truncated.term;
         self.truncated = truncated;
         self.cache.clear();
     }
@@ -213,14 +214,16 @@ impl PeerStorage {
 
     /// Caches entries that are in this round's write batch.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        let Some(first) = entries.first() else { return };
+        let Some(last) = entries.last() else { return };
         assert!(first.index <= self.last_index + 1, "hole in the log of region {}", self.region_id);
         assert!(
             first.index > self.truncated.index,
             "rewriting truncated entries of region {}",
             self.region_id
         );
-        (self.last_index, self.last_term) = (last.index, last.term);
+        self.last_index = last.index;
+        self.last_term = last.term;
         while self.cache.back().is_some_and(|e| e.index >= first.index) {
             self.cache.pop_back();
         }

@@ -53,7 +53,8 @@ impl StoreLoop {
     /// Handles a message whose payload was already decoded by `decode`.
     pub(super) fn step_decoded(&mut self, message: &RaftMessage, raft: Option<Message>) {
         metrics::RAFT_MESSAGES_RECEIVED.inc();
-        let (Some(from), Some(to)) = (message.from_peer, message.to_peer) else { return };
+        let Some(from) = message.from_peer else { return };
+        let Some(to) = message.to_peer else { return };
         if to.store_id() != self.ctx.store_id || self.clearing.contains(&message.region_id()) {
             return;
         }

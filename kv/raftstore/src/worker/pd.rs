@@ -58,13 +58,15 @@ pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClien
         let now = now_s();
         let totals = FlowTotals::collect(&ctx);
         let mut stats = store_stats(&ctx, start_time_s, last, now);
-        (was_stalled, was_busy) = (stats.is_stalled, stats.is_busy);
+        was_stalled = stats.is_stalled;
+        was_busy = stats.is_busy;
         // The totals can decrease when a peer is removed.
         stats.bytes_written = totals.written.0.saturating_sub(reported.written.0);
         stats.keys_written = totals.written.1.saturating_sub(reported.written.1);
         stats.bytes_read = totals.read.0.saturating_sub(reported.read.0);
         stats.keys_read = totals.read.1.saturating_sub(reported.read.1);
-        (last, reported) = (now, totals);
+        last = now;
+        reported = totals;
         if let Err(error) = pd.store_heartbeat(stats).await {
             tracing::warn!(%error, "store heartbeat failed");
         }

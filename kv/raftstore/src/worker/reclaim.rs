@@ -57,7 +57,8 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
     loop {
         tokio::time::sleep(std::mem::replace(&mut pause, IDLE_INTERVAL)).await;
         if ctx.disk.has_space(false) {
-            (had_space_at, has_warned) = (Instant::now(), false);
+            had_space_at = Instant::now();
+            has_warned = false;
             continue;
         }
         let Some(floor) = floor_bytes(&ctx) else { continue };

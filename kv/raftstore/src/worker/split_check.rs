@@ -185,8 +185,11 @@ fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Resul
             background::throttle();
         }
         let added = scale.weigh(*cf, iter.key(), iter.value());
-        (size, sample_size) = (size + bytes, sample_size + bytes);
-        (weight, part_weight, sample_weight) = (weight + added, part_weight + added, sample_weight + added);
+        size = size + bytes;
+        sample_size = sample_size + bytes;
+        weight = weight + added;
+        part_weight = part_weight + added;
+        sample_weight = sample_weight + added;
         if sample_size_max < sample_bytes_min() || sample_size < sample_size_max {
             iter.next()?;
             continue;
@@ -199,14 +202,17 @@ fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Resul
         if let Some((target, skipped)) = skip_target(engine, &position, &end, skip_max) {
             size += skipped.saturating_mul(sample_size) / stored;
             let added = skipped.saturating_mul(sample_weight) / stored;
-            (weight, part_weight) = (weight + added, part_weight + added);
+            weight = weight + added;
+            part_weight = part_weight + added;
             // An iterator that is further ahead would step over the same tombstones again.
             for (_, iter) in iters.iter_mut().filter(|(_, iter)| iter.valid() && iter.key() < &target[1..]) {
                 iter.seek(&target[1..])?;
             }
             position = target;
         }
-        (sample_start, sample_size, sample_weight) = (position, 0, 0);
+        sample_start = position;
+        sample_size = 0;
+        sample_weight = 0;
     }
     // Avoid a small final region.
     if part_weight < split_size / 2 && keys.len() > 1 {

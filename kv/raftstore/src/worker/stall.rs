@@ -127,7 +127,9 @@ fn to_followers(
             continue;
         }
         for to in delegate.region.peers.iter().filter(|to| to.id() != handle.peer.id()) {
-            (message.from, message.to, message.term) = (handle.peer.id, to.id, delegate.term);
+            message.from = handle.peer.id;
+            message.to = to.id;
+            message.term = delegate.term;
             messages.extend(wrap_message(&delegate.region, handle.peer, *to, &message));
         }
     }

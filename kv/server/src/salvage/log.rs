@@ -167,7 +167,8 @@ fn copy_region(
         applied.filter(|applied| applying.is_none() && !(start..=end).contains(&applied.index))
     {
         is_out_of_step = !(start..=last).contains(&applied.index);
-        (truncated, start) = (Some(applied), applied.index);
+        truncated = Some(applied);
+        start = applied.index;
         end = if is_out_of_step { start } else { last_readable(old, id, start, last)? };
         let state = hard_state.get_or_insert_default();
         state.term = state.term.max(applied.term);

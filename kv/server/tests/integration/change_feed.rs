@@ -359,8 +359,11 @@ async fn large_transaction_holds_back_no_other_and_arrives_whole() {
         for part in &parts {
             let large = |request: &mut PrewriteRequest| {
                 request.mutations = part.iter().map(|key| put(key, "v")).collect();
-                (request.start_version, request.min_commit_ts) = (start_ts.0, start_ts.0 + 1);
-                (request.primary_lock, request.txn_size, request.lock_ttl) = ("b000".into(), 600, 1 << 62);
+                request.start_version = start_ts.0;
+                request.min_commit_ts = start_ts.0 + 1;
+                request.primary_lock = "b000".into();
+                request.txn_size = 600;
+                request.lock_ttl = 1 << 62;
             };
             assert!(model.nodes.prewrite(&part[0], large).await.errors.is_empty());
         }

@@ -152,7 +152,8 @@ impl Holder {
         let shared = Mutation { op: Op::SharedLock.into(), key: "b".into(), ..Default::default() };
         let prewritten = nodes
             .prewrite("a", |request| {
-                (request.start_version, request.for_update_ts) = (self.0.0, self.0.0);
+                request.start_version = self.0.0;
+                request.for_update_ts = self.0.0;
                 request.mutations = vec![put("a", "new"), shared.clone()];
                 request.pessimistic_actions = vec![PessimisticAction::DoPessimisticCheck.into(); 2];
             })

@@ -271,8 +271,11 @@ async fn forged_messages_do_not_crash_stores() {
             let from = peer((victim + 1) % 3).unwrap();
             let mut raft = raft::eraftpb::Message::default();
             raft.set_msg_type(kind);
-            (raft.from, raft.to, raft.term) = (from.id, peer(victim).unwrap().id, term);
-            (raft.commit, raft.index) = (1 << 40, 1 << 40);
+            raft.from = from.id;
+            raft.to = peer(victim).unwrap().id;
+            raft.term = term;
+            raft.commit = 1 << 40;
+            raft.index = 1 << 40;
             let message = rutile_proto::raft_serverpb::RaftMessage {
                 region_id: region.id,
                 from_peer: Some(from),
@@ -580,7 +583,8 @@ async fn idle_regions_hibernate_and_wake() {
     wait_until("the region hibernates", || {
         let now = sent.load(std::sync::atomic::Ordering::SeqCst);
         if now != last {
-            (last, since) = (now, Instant::now());
+            last = now;
+            since = Instant::now();
         }
         since.elapsed() > Duration::from_secs(2)
     })
@@ -596,7 +600,8 @@ async fn idle_regions_hibernate_and_wake() {
     wait_until("the region hibernates again", || {
         let now = sent.load(std::sync::atomic::Ordering::SeqCst);
         if now != last {
-            (last, since) = (now, Instant::now());
+            last = now;
+            since = Instant::now();
         }
         since.elapsed() > Duration::from_secs(2)
     })

@@ -111,7 +111,8 @@ impl Network {
         self.trace(format_args!("PD fails over in {outage_ms} ms"));
         self.count("PD failover");
         let mut state = self.state.lock();
-        (state.keeper, state.term_start_ms) = (Keeper::default(), self.elapsed_ms() + outage_ms);
+        state.keeper = Keeper::default();
+        state.term_start_ms = self.elapsed_ms() + outage_ms;
         state.jumps_ms += FAILOVER_JUMP_MS;
     }
 

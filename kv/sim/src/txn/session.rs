@@ -135,7 +135,8 @@ impl Session {
         let mut options = self.random_options(TxnMode::Pessimistic, true);
         // A pipeline needs several small, pipelined transactions in a row.
         if self.rng.random_bool(0.7) {
-            (options.pipelined, options.spill) = (true, None);
+            options.pipelined = true;
+            options.spill = None;
         }
         self.begin_with(options, Isolation::RepeatableRead).await.upsert(0).await;
         sleep_ms(1).await;

@@ -36,7 +36,8 @@ impl Branch {
     pub(super) fn set_outcome(&self, txn: &mut Txn) {
         txn.log.push(format!("the branch is {:?}", self.state));
         if let State::Committing(_) = self.state {
-            (txn.outcome, txn.commit) = (Outcome::Committed, self.commit);
+            txn.outcome = Outcome::Committed;
+            txn.commit = self.commit;
         }
     }
 }
@@ -91,7 +92,8 @@ fn advance(session: &Session, index: usize, from: State, to: State) {
     let start = workload.tick();
     let branch = workload.branches.get_mut(&index).expect("the branch is recorded");
     if branch.state == from {
-        (branch.state, branch.commit) = (to, Interval { start, end: u64::MAX });
+        branch.state = to;
+        branch.commit = Interval { start, end: u64::MAX };
     }
 }
 
@@ -118,7 +120,9 @@ async fn finish(session: &Session, index: usize) -> State {
     let was_finished = std::mem::replace(&mut branch.is_finished, true);
     branch.commit.end = branch.commit.end.min(now);
     workload.commits += 1;
-    if let (Err(error), false) = (result, was_finished) {
+    if let Err(error) = result
+        && !was_finished
+    {
         workload.report(AnomalyKind::StuckBranch, format!("T{index} from {start_ts} is {state:?}: {error}"));
     }
     state

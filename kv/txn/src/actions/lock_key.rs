@@ -107,7 +107,9 @@ pub fn lock_key(
     lock.min_commit_ts = lock.for_update_ts.next();
     lock.shared = access != Access::Exclusive;
     let grant = own_lock.and_then(|found| found.lock.grant.if_set()).unwrap_or(props.grant);
-    (lock.lease, lock.grant, lock.is_prepared) = (props.lease, grant, props.durable);
+    lock.lease = props.lease;
+    lock.grant = grant;
+    lock.is_prepared = props.durable;
     match own_lock {
         Some(found) => update_own_lock(txn, key, found, lock, relock, props.durable),
         None if props.durable || props.overflows => txn.put_lock(key, &lock),

@@ -143,7 +143,8 @@ async fn resolve_adjacent_keys(
     keys: &[Key],
     statuses: &Statuses,
 ) -> Result<()> {
-    let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(()) };
+    let Some(first) = keys.first() else { return Ok(()) };
+    let Some(last) = keys.last() else { return Ok(()) };
     let end = [last.encoded(), &[0]].concat();
     scheduler
         .run(ctx, keys, |txn, reader| {

@@ -301,7 +301,8 @@ impl LockWaitQueues {
             if !holders.iter().map(|new| new.start_ts).eq(queue.holders.iter().map(|old| old.start_ts)) {
                 queue.holders_changed_at = Instant::now();
             }
-            (queue.exists, queue.holders) = (exists, holders);
+            queue.exists = exists;
+            queue.holders = holders;
         }
         self.refresh(state, key.encoded(), Wake::Unblocked);
     }
@@ -690,7 +691,8 @@ fn choose_victim(
         && cycle[0].weight <= cycle[position].weight
         && let Some(insert) = state.queues.get_mut(encoded).and_then(|queue| queue.waiters.get_mut(&ticket))
     {
-        (insert.has_priority, position) = (true, 0);
+        insert.has_priority = true;
+        position = 0;
     }
     let (key, place) = places.swap_remove(position);
     (key, place, for_waiter(cycle, position))

@@ -47,7 +47,8 @@ impl AbsentRange {
             return Ok(());
         }
         let tombstones_max = u64::from(self.interval * TOMBSTONES_PER_LOOKUP);
-        (self.misses, self.interval) = (0, SEEK_INTERVAL_MAX.min(self.interval * 2));
+        self.misses = 0;
+        self.interval = SEEK_INTERVAL_MAX.min(self.interval * 2);
         let end = match snapshot.first_key(self.cf, encoded, tombstones_max)? {
             FirstKey::Found(key) => Some(key),
             FirstKey::Absent => None,

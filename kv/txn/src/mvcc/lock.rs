@@ -395,7 +395,8 @@ mod tests {
             lock.for_update_ts = Timestamp(nums[2]);
             lock.txn_size = nums[3];
             lock.min_commit_ts = Timestamp(nums[4]);
-            (lock.lease, lock.grant) = (LeaseId(nums[5]), GrantId(nums[6]));
+            lock.lease = LeaseId(nums[5]);
+            lock.grant = GrantId(nums[6]);
             lock.use_async_commit = async_commit;
             if async_commit {
                 lock.secondaries = secondaries.into_iter().map(Bytes::from).collect();

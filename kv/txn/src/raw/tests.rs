@@ -76,7 +76,9 @@ async fn compare_and_swap_can_delete() {
     let mut cas =
         RawCasRequest { key: b("k"), value: b("1"), previous_not_exist: true, ..Default::default() };
     assert_eq!(raw.compare_and_swap(&cas).await.unwrap(), (true, None));
-    (cas.previous_not_exist, cas.previous_value, cas.delete) = (false, b("0"), true);
+    cas.previous_not_exist = false;
+    cas.previous_value = b("0");
+    cas.delete = true;
     assert_eq!(raw.compare_and_swap(&cas).await.unwrap(), (false, Some(b("1"))));
     cas.previous_value = b("1");
     assert_eq!(raw.compare_and_swap(&cas).await.unwrap(), (true, Some(b("1"))));

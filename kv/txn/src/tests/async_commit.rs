@@ -107,7 +107,8 @@ async fn one_phase_over_pessimistic_locks() {
     let s = TxnHarness::new();
     s.lock(lock_request(10, 12, &["a"])).await.unwrap();
     let mut req = one_phase(10, vec![put("a", "1")]);
-    (req.for_update_ts, req.pessimistic_actions) = (12, vec![1]);
+    req.for_update_ts = 12;
+    req.pessimistic_actions = vec![1];
     let response = s.prewrite(req).await.unwrap();
     s.expect("a", response.one_pc_commit_ts, Some("1")).await;
     assert!(s.locks(u64::MAX).await.is_empty());

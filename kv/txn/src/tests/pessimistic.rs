@@ -11,7 +11,8 @@ use crate::commands;
 pub fn pessimistic_prewrite(start_ts: u64, for_update_ts: u64, mutations: Vec<Mutation>) -> PrewriteRequest {
     let actions = vec![PessimisticAction::DoPessimisticCheck as i32; mutations.len()];
     let mut req = prewrite_request(start_ts, mutations);
-    (req.for_update_ts, req.pessimistic_actions) = (for_update_ts, actions);
+    req.for_update_ts = for_update_ts;
+    req.pessimistic_actions = actions;
     req
 }
 
@@ -35,7 +36,8 @@ async fn locks_stay_in_memory_and_return_values() {
         assert_eq!(response.values, [b("1"), b("")]);
         assert_eq!(response.not_founds, [false, true]);
     }
-    (req.return_values, req.check_existence) = (false, true);
+    req.return_values = false;
+    req.check_existence = true;
     let response = s.lock(req.clone()).await.unwrap();
     assert_eq!((response.values.len(), response.not_founds), (0, vec![false, true]));
     req.check_existence = false;
@@ -61,7 +63,8 @@ async fn lock_fails_on_conflict_existing_key_or_rollback() {
     s.rollback(15, &["a"]).await.unwrap();
     assert!(!s.lock(lock_request(15, 25, &["a"])).await.unwrap_err().abort.is_empty());
     let mut only = lock_request(30, 30, &["none"]);
-    (only.lock_only_if_exists, only.return_values) = (true, true);
+    only.lock_only_if_exists = true;
+    only.return_values = true;
     assert_eq!(s.lock(only).await.unwrap().not_founds, [true]);
     assert!(s.locks(u64::MAX).await.is_empty());
     s.prewrite(prewrite_request(40, vec![put("b", "1")])).await.unwrap();

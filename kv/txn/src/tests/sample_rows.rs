@@ -44,7 +44,8 @@ async fn pages_of_a_full_read_have_each_row_once() {
             (response.pairs.len() as f64, response.pairs.len() as u64)
         );
         keys.extend(response.pairs.into_iter().map(|pair| pair.key));
-        (request.start_key, pages) = (response.end_key, pages + 1);
+        request.start_key = response.end_key;
+        pages = pages + 1;
     }
     assert!(pages > 2 && keys.iter().eq(&expected), "{} keys in {pages} pages", keys.len());
 }

@@ -165,7 +165,8 @@ async fn shared_primary_records_transaction_status() {
     let s = TxnHarness::new();
     for start_ts in [10, 11] {
         let mut req = shared_lock_request(start_ts, start_ts, &["p"]);
-        (req.primary_lock, req.lock_ttl) = (b("p"), 5000);
+        req.primary_lock = b("p");
+        req.lock_ttl = 5000;
         s.lock(req).await.unwrap();
     }
     let beat = TxnHeartBeatRequest {

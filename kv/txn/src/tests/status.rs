@@ -168,7 +168,8 @@ async fn primary_mismatch_is_reported() {
 async fn secondaries_determine_async_commit_status() {
     let s = TxnHarness::new();
     let mut req = prewrite_request(START, vec![put("a", "1"), put("b", "1")]);
-    (req.use_async_commit, req.secondaries) = (true, vec![b("b")]);
+    req.use_async_commit = true;
+    req.secondaries = vec![b("b")];
     s.prewrite(req).await.unwrap();
     let (_, _, action) = s.check(status_request("a", 0, EXPIRED)).await;
     assert_eq!(action, Action::NoAction, "an async-commit lock is never rolled back by its primary");

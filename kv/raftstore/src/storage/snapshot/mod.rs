@@ -46,7 +46,8 @@ impl SnapshotSource {
         let snapshot = Arc::new(engine.snapshot());
         let state = snapshot.get(Cf::Raft, &keys::region_state(region_id))?;
         let applied = snapshot.get(Cf::Raft, &keys::apply_state(region_id))?;
-        let (Some(state), Some(applied)) = (state, applied) else { return Ok(None) };
+        let Some(state) = state else { return Ok(None) };
+        let Some(applied) = applied else { return Ok(None) };
         let corrupt =
             |kind| Error::Corruption(format!("the {kind} state of region {region_id} cannot be decoded"));
         let state = RegionLocalState::decode(state).map_err(|_| corrupt("region"))?;

@@ -165,7 +165,8 @@ impl TestNodes {
     /// Commits a single-key transaction with 1PC and returns its commit timestamp.
     pub async fn write(&self, key: &str, value: &str, start_ts: Timestamp) -> Timestamp {
         let one_phase = |request: &mut PrewriteRequest| {
-            (request.start_version, request.try_one_pc) = (start_ts.0, true);
+            request.start_version = start_ts.0;
+            request.try_one_pc = true;
             request.mutations = vec![put(key, value)];
         };
         let response = self.prewrite(key, one_phase).await;

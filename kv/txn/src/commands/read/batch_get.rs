@@ -84,7 +84,10 @@ pub(super) async fn read_keys(
     } else {
         Some(read_snapshot(scheduler, ctx, options, ReadScope::Keys(keys)).await?)
     };
-    if let (Some(cached), Some(loader), Some(snapshot)) = (&cached, loader, &snapshot) {
+    if let Some(cached) = &cached
+        && let Some(loader) = loader
+        && let Some(snapshot) = &snapshot
+    {
         hits = cached.load(&loader, snapshot, keys, options.ts)?;
     }
     scheduler.timestamps().check_safe_point(options.ts)?;

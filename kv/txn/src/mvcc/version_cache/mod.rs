@@ -299,7 +299,8 @@ impl Entry {
             (std::mem::take(&mut self.is_in_arena), &mut self.cached)
         {
             let mut pair = Bytes::from([&raw[..], value].concat());
-            (*value, *raw) = (pair.split_off(raw.len()), pair);
+            *value = pair.split_off(raw.len());
+            *raw = pair;
         }
     }
 
@@ -320,7 +321,9 @@ impl Entry {
             CacheChange::Version { commit_ts, start_ts, has_overlapped_rollback, cached }
                 if commit_ts >= self.commit_ts =>
             {
-                (self.commit_ts, self.start_ts, self.cached) = (commit_ts, start_ts, cached);
+                self.commit_ts = commit_ts;
+                self.start_ts = start_ts;
+                self.cached = cached;
                 self.is_in_arena = false;
                 self.lock_or_rollback_ts = self.lock_or_rollback_ts.max(if has_overlapped_rollback {
                     commit_ts
@@ -584,7 +587,8 @@ impl CacheView {
             if is_done {
                 return Ok(());
             }
-            (last, continuous) = (key, entry.continuous);
+            last = key;
+            continuous = entry.continuous;
         }
         Err(CacheMiss::Unknown(last.to_vec()))
     }
@@ -656,7 +660,8 @@ impl VersionCache {
             match state.entries.get_mut(&key) {
                 Some(entry) => {
                     state.bytes -= entry.bytes(&key);
-                    (entry.cached, entry.lock) = (CachedValue::Unknown, None);
+                    entry.cached = CachedValue::Unknown;
+                    entry.lock = None;
                 }
                 None => state.entries.insert(&key, unknown),
             }
