@@ -1,7 +1,5 @@
 //! The errors of a plan's execution.
 
-use rutile_expr::Expr;
-
 /// An error that ends a page.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -137,7 +137,7 @@ pub struct StoreContext {
     pub(crate) seed: u64,
     /// Logger for raft-rs, shared by all peers. Discards all output.
     pub(crate) raft_logger: slog::Logger,
-    pub(crate) disk: DiskState,
+    pub disk: DiskState,
     /// See [`RaftLog::peer_floor`].
     pub(crate) peer_floor: u64,
     pub repair: RepairState,

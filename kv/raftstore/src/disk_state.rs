@@ -78,7 +78,7 @@ struct FullPeer {
 }
 
 /// The state of a store's disk.
-pub(crate) struct DiskState {
+pub struct DiskState {
     reserve: u64,
     /// Free space in bytes, less the memtables and the committed entries that are yet to reach the disk.
     available: AtomicU64,
@@ -207,7 +207,7 @@ impl DiskState {
     }
 
     /// Asks the disk monitor to transfer a region's leadership, if this store is fuller than the region.
-    pub(crate) fn request_handover(&self, region_id: RegionId) {
+    pub fn request_handover(&self, region_id: RegionId) {
         self.handover_requests.lock().insert(region_id);
     }
 

@@ -182,7 +182,7 @@ impl RegionHandle {
         self.applied_index.load(Ordering::Acquire)
     }
 
-    pub(crate) fn applied_term(&self) -> u64 {
+    pub fn applied_term(&self) -> u64 {
         self.applied_term.load(Ordering::Acquire)
     }
 

@@ -1,7 +1,6 @@
 //! Rejects the gRPC requests that are meant for another cluster.
 
 use rutile_proto::kvrpcpb;
-use rutile_proto::kvrpcpb::*;
 use tonic::Status;
 
 use super::service::Service;

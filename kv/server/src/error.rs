@@ -1,10 +1,9 @@
 //! The errors of a store's startup.
 
-use rutile_kv_engine::Engine;
 use rutile_kv_raftstore::pd_client;
 use rutile_kv_raftstore::store::bootstrap;
 
-use crate::config::{Config, ConfigError};
+use crate::config::ConfigError;
 
 /// An error that prevents a store from starting or serving. Displays as one line for the user.
 #[derive(Debug, thiserror::Error)]

@@ -7,12 +7,12 @@ use futures::{Stream, StreamExt};
 use rutile_kv_engine::blocking_reads::detect_polls;
 use rutile_kv_txn::feed::event_feed;
 use rutile_net::{AccessPolicy, CertRole, ClientAuth};
+use rutile_proto::coprocessor;
 use rutile_proto::import_sstpb::import_sst_server::ImportSstServer;
 use rutile_proto::kvrpcpb::*;
 use rutile_proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
 use rutile_proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use rutile_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, BatchRaftMessage};
-use rutile_proto::{coprocessor, kvrpcpb};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::batch_commands;

@@ -211,6 +211,7 @@ fn answer_others_first<Gate>(kv: &Arc<TestKv>, slow: RequestCmd, gate: impl FnOn
 }
 
 #[test]
+#[cfg_attr(not(test_build), ignore = "needs the test build")]
 fn cold_read_does_not_delay_its_stream() {
     let kv = TestKv::new();
     let service = Service::with_timestamps(kv.clone(), Arc::new(TestClock::default()), CLUSTER_ID);

@@ -565,7 +565,7 @@ fn peer_is_replaced_within_one_round() {
         });
         assert!(live.components.loops.iter_mut().all(|store_loop| store_loop.poll_messages(100)));
         for applier in live.components.appliers.iter_mut().filter(|applier| applier.has_work()) {
-            assert!(applier.run_once(None, 100));
+            assert!(applier.poll(100));
         }
         while live.components.region_worker.has_work() {
             assert!(live.components.region_worker.run_once());

@@ -446,7 +446,7 @@ impl World {
                     let store_loop = &mut components.loops[p - 1];
                     store_loop.poll_messages(limit) && store_loop.round().is_ok()
                 }
-                p => components.appliers[p - loops - 1].run_once(None, limit),
+                p => components.appliers[p - loops - 1].poll(limit),
             }));
             let id = self.nodes[i].id;
             self.record("step", &[id.get(), part as u64, limit as u64]);

@@ -53,7 +53,7 @@ impl LossyFs {
     }
 
     /// Makes the next sync fail. Later syncs succeed, as they do on Linux.
-    pub(crate) fn fail_next_sync(&self) {
+    pub fn fail_next_sync(&self) {
         self.simulation().expect("the file system is simulated").fails_next_sync = true;
     }
 

@@ -87,13 +87,13 @@ impl memory::Cache for BlockCache {
 
 pub(super) struct Inner {
     pub(super) db: DB,
-    pub(super) gc_filter: GcFilterFactory,
-    pub(super) ingested: IngestedFiles,
-    pub(super) key_timestamps: KeyTimestamps,
-    pub(super) compaction_space: CompactionSpace,
-    pub(super) deleted: DeletedRanges,
-    pub(super) gaps: Gaps,
-    pub(super) latest_snapshot: LatestSnapshot,
+    gc_filter: GcFilterFactory,
+    ingested: IngestedFiles,
+    key_timestamps: KeyTimestamps,
+    compaction_space: CompactionSpace,
+    deleted: DeletedRanges,
+    gaps: Gaps,
+    latest_snapshot: LatestSnapshot,
     _block_cache: Arc<BlockCache>,
     dir: PathBuf,
     pub(super) key: Option<DataKey>,
@@ -104,7 +104,7 @@ pub(super) struct Inner {
     is_halted: AtomicBool,
     on_failure: Mutex<Option<Box<dyn Fn(&Error) + Send>>>,
     /// See [`Engine::stall_disk_reads`].
-    pub(super) disk_gate: Mutex<()>,
+    disk_gate: Mutex<()>,
     /// Token that is dropped after the database has closed, because fields drop in declaration order.
     pub(super) open: Arc<()>,
 }
@@ -443,7 +443,7 @@ pub struct WriteBatch {
     inner: Arc<Inner>,
     batch: rocksdb::WriteBatch,
     deleted: Vec<DataRange>,
-    pub(super) gap_changes: Vec<GapChange>,
+    gap_changes: Vec<GapChange>,
 }
 
 impl WriteBatch {

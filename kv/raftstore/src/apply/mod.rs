@@ -34,9 +34,7 @@ use self::locks::LockChanges;
 use self::records::RecordChanges;
 use super::api::WriteCallback;
 use super::context::{Observers, StoreContext};
-use super::messages::{
-    ApplyMsg, ApplyTask, Callback, ClearTask, ExecResult, HashTask, RegionTask, SnapshotTask, StoreMsg,
-};
+use super::messages::{ApplyMsg, ApplyTask, ExecResult, HashTask, RegionTask, StoreMsg};
 use super::registry::RegionHandle;
 use super::storage::ingest::IngestedFiles;
 use super::{command, keys, region_error, threads};
@@ -129,6 +127,11 @@ impl Applier {
         }
     }
 
+    /// Handles up to `messages_max` queued messages without waiting. Returns false if the thread must stop.
+    pub fn poll(&mut self, messages_max: usize) -> bool {
+        self.run_once(None, messages_max)
+    }
+
     /// Runs until it is stopped or the engine fails.
     pub(crate) fn run(mut self) {
         while let Ok(first) = self.rx.recv() {
@@ -141,7 +144,7 @@ impl Applier {
 
     /// Handles up to `messages_max` queued messages, starting with `first`, or until the batch is full, then
     /// writes the batch. Returns false if the thread is stopped or the engine fails.
-    pub fn run_once(&mut self, first: Option<ApplyMsg>, messages_max: usize) -> bool {
+    fn run_once(&mut self, first: Option<ApplyMsg>, messages_max: usize) -> bool {
         let mut next = first.or_else(|| self.rx.try_recv().ok());
         let mut handled = 0;
         while let Some(msg) = next {

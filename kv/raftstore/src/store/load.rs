@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use prost::Message as _;
 use rutile_kv_engine::Result;
 use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;

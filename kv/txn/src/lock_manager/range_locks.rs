@@ -17,7 +17,6 @@ use rutile_proto::ids::{GrantId, LeaseId, Timestamp};
 
 use super::mode::Holder;
 use super::span::KeySpan;
-use crate::commands;
 
 /// Approximate memory overhead per lock, in bytes.
 const LOCK_OVERHEAD_BYTES: usize = 320;
@@ -375,7 +374,7 @@ impl RangeLockTable {
     /// Returns the parts of `span` that a transaction's lock does not cover.
     #[must_use]
     pub fn missing(&self, start_ts: Timestamp, id: RangeLockId, span: &KeySpan) -> Vec<KeySpan> {
-        let Some(txn) = commands::get(&self.txns, &start_ts) else { return vec![span.clone()] };
+        let Some(txn) = self.txns.get(&start_ts) else { return vec![span.clone()] };
         let mut missing = vec![span.clone()];
         for (id, mode) in txn.matching(id).into_iter().flat_map(|id| [(id, EXCLUSIVE), (id, SHARED)]) {
             missing = missing.iter().flat_map(|part| part.subtract(&txn.touching(id, mode, part))).collect();

@@ -54,7 +54,7 @@ fn is_sql_key(mut key: &[u8]) -> bool {
 }
 
 /// Returns the bounds of a batch scan's ranges. A range without an end stops where the next range starts.
-pub(crate) fn batch_scan_ranges(req: &kvrpcpb::RawBatchScanRequest) -> Vec<(Bytes, Bytes)> {
+pub fn batch_scan_ranges(req: &kvrpcpb::RawBatchScanRequest) -> Vec<(Bytes, Bytes)> {
     let next_starts = req.ranges.iter().skip(1).map(|r| r.start_key.clone()).chain([Bytes::new()]);
     req.ranges
         .iter()

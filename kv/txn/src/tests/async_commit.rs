@@ -187,7 +187,7 @@ async fn readers_wait_for_writes_in_flight() {
     s.expect("a", u64::MAX, None).await;
     let read = s.scheduler.clone();
     let read = tokio::spawn(async move {
-        read.get(&GetRequest { key: b("a"), version: first + 100, ..Default::default() }).await
+        commands::get(&read, &GetRequest { key: b("a"), version: first + 100, ..Default::default() }).await
     });
     tokio::task::yield_now().await;
     // The writer is cancelled, but the write still completes.

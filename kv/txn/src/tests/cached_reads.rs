@@ -136,7 +136,8 @@ impl History {
                         "{:?}",
                         commands::batch_get(
                             scheduler,
-                            &BatchGetRequest { context, keys, version: ts, ..Default::default() }
+                            &BatchGetRequest { context, keys, version: ts, ..Default::default() },
+                            no_rows
                         )
                         .await
                     )
@@ -157,7 +158,7 @@ impl History {
                         version: ts,
                         ..Default::default()
                     };
-                    format!("{:?}", commands::scan(scheduler, &request).await)
+                    format!("{:?}", commands::scan(scheduler, &request, no_rows).await)
                 }
             };
         }
@@ -302,11 +303,11 @@ async fn short_range_in_a_large_page_is_cached() {
     };
     for _ in 0..10 {
         let request = ScanRequest { max_bytes: 1, ..request.clone() };
-        assert!(commands::scan(&harness.scheduler, &request).await.unwrap().cut_short);
+        assert!(commands::scan(&harness.scheduler, &request, no_rows).await.unwrap().cut_short);
     }
     assert_eq!(harness.kv.cache_flow.total().1, cached_before, "a full page may be part of a long scan");
     for _ in 0..10 {
-        assert_eq!(commands::scan(&harness.scheduler, &request).await.unwrap().pairs.len(), 2);
+        assert_eq!(commands::scan(&harness.scheduler, &request, no_rows).await.unwrap().pairs.len(), 2);
     }
     assert!(harness.kv.cache_flow.total().1 > cached_before);
 }
@@ -372,7 +373,7 @@ async fn stalled_request_misses_after_a_split_and_a_fill() {
     let upper = keys[2].encoded();
     let ts = Timestamp(20);
     for _ in 0..5 {
-        harness.scheduler.on_misses(&at_epoch(2), vec![lower.to_vec()], MissKind::Scan);
+        harness.scheduler.cache_filler().on_misses(&at_epoch(2), vec![lower.to_vec()], MissKind::Scan);
     }
     let hits = |view: &CacheView| {
         [
