@@ -12,7 +12,6 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use rutile_base::cpu;
 use rutile_expr::expr::dictionary;
-use rutile_expr::store_plan::scan::PREFIX_LEN;
 use rutile_expr::{EvalContext, Expr};
 use rutile_kv_raftstore::RegionSnapshot;
 use rutile_kv_txn::mvcc::ReadOptions;
