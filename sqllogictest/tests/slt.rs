@@ -1,4 +1,4 @@
-//! Runs every `.slt` case and the fuzzers against a playground with one store, and a share of the cases on a cluster.
+//! Runs every `.slt` case and the fuzzers against a playground with one store, and selected cases on a cluster.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,12 +9,11 @@ use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, compare_fast_paths, fuzz_muta
 use rutile_slt::plans::{self, Session};
 use rutile_slt::schedules::{Case, Engine, Server, Verdict, case_files, replay};
 use rutile_slt::{Mode, cases_dir, files, run_file, run_file_on_cluster, run_file_on_tikv};
-use rutile_tests::deployment::{BalancedCluster, Share, Splitter};
+use rutile_tests::deployment::selection::{SCHEDULES, SQL_CASES, select_for_cluster, select_listed};
+use rutile_tests::deployment::{BalancedCluster, Splitter};
 use rutile_tests::process::Playground;
 
 const SETTINGS: &str = "[sql]\nsecure_file_priv = \"\"\n";
-/// Number of shares into which the SQL cases and the schedules of row locks are dealt for the cluster.
-const SHARES: usize = 24;
 /// Number of files after which a new cluster is started, because every table leaves regions behind.
 const FILES_PER_CLUSTER: usize = 12;
 
@@ -66,14 +65,14 @@ async fn names_follow_lower_case_table_names() -> Result<()> {
     Ok(())
 }
 
-/// Runs a share of the cases through a load balancer, with every table and index split. `SLT_CLUSTER_FILTER` selects
-/// the files whose path contains it instead.
+/// Runs the [`SQL_CASES`] through a load balancer, with every table and index split. `SLT_CLUSTER_FILTER`
+/// selects the files whose path contains it instead.
 #[tokio::test]
 async fn cluster_runs_cases() -> Result<()> {
     let mut files = files(&cases_dir())?;
     match std::env::var("SLT_CLUSTER_FILTER") {
         Ok(filter) => files.retain(|file| file.to_string_lossy().contains(&filter)),
-        Err(_) => files = Share::current().select(files, SHARES),
+        Err(_) => files = select_for_cluster(files, SQL_CASES, |file, name| file.ends_with(name))?,
     }
     let mut failures = vec![];
     let mut split_count = 0;
@@ -112,7 +111,7 @@ async fn cases_against_tikv() -> Result<()> {
     let mut files = files(&cases_dir())?;
     match std::env::var("SLT_TIKV_FILTER") {
         Ok(filter) => files.retain(|file| file.to_string_lossy().contains(&filter)),
-        Err(_) => files.retain(|file| selection.iter().any(|name| file.ends_with(name))),
+        Err(_) => files = select_listed(files, &selection, |file, name| file.ends_with(name))?,
     }
     let mut failures = vec![];
     let mut split_count = 0;
@@ -127,24 +126,29 @@ async fn cases_against_tikv() -> Result<()> {
     Ok(())
 }
 
-/// Returns the recorded schedules of the files whose name `is_selected` accepts.
-fn recorded_schedules(is_selected: impl Fn(&str) -> bool) -> Result<Vec<Case>> {
-    let mut cases = Vec::new();
+/// A schedule that was recorded on MySQL.
+struct RecordedSchedule {
+    file: PathBuf,
+    case: Case,
+}
+
+fn recorded_schedules() -> Result<Vec<RecordedSchedule>> {
+    let mut schedules = Vec::new();
     for file in case_files()? {
-        if is_selected(&file.file_name().unwrap_or_default().to_string_lossy()) {
-            cases.extend(Case::parse_all(&std::fs::read_to_string(file)?)?);
+        for case in Case::parse_all(&std::fs::read_to_string(&file)?)? {
+            schedules.push(RecordedSchedule { file: file.clone(), case });
         }
     }
-    ensure!(!cases.is_empty(), "no schedules found");
-    Ok(cases)
+    ensure!(!schedules.is_empty(), "no schedules found");
+    Ok(schedules)
 }
 
 /// Replays schedules that were recorded on MySQL. None may be cut short by another deadlock victim, except where its
 /// title says so.
-async fn replay_all(addresses: &[(String, u16)], cases: &[Case]) -> Result<()> {
+async fn replay_all(addresses: &[(String, u16)], schedules: &[RecordedSchedule]) -> Result<()> {
     let mut server = Server::connect(addresses, Engine::Rutile).await?;
     let mut failures = Vec::new();
-    for case in cases {
+    for RecordedSchedule { case, .. } in schedules {
         match replay(&mut server, case).await.with_context(|| case.title.clone())? {
             Verdict::Agrees => {}
             Verdict::OtherVictim if case.title.ends_with("(any victim)") => {}
@@ -162,18 +166,19 @@ async fn replay_all(addresses: &[(String, u16)], cases: &[Case]) -> Result<()> {
 #[tokio::test]
 async fn recorded_schedules_have_mysqls_outcomes() -> Result<()> {
     let mut db = Playground::start()?;
-    replay_all(&[("127.0.0.1".to_owned(), db.ports.sql)], &recorded_schedules(|_| true)?).await?;
+    replay_all(&[("127.0.0.1".to_owned(), db.ports.sql)], &recorded_schedules()?).await?;
     db.stop()
 }
 
-/// Replays all schedules of metadata locks, and a share of the others, with their sessions on different nodes.
+/// Replays the [`SCHEDULES`] with their sessions on different nodes.
 #[tokio::test]
 async fn cluster_replays_recorded_schedules() -> Result<()> {
-    let is_metadata = |name: &str| name.starts_with("metadata_");
-    let mut cases = recorded_schedules(is_metadata)?;
-    cases.extend(Share::current().select(recorded_schedules(|name| !is_metadata(name))?, SHARES));
+    let has_name = |schedule: &RecordedSchedule, name: &str| {
+        schedule.file.ends_with(name) || schedule.case.title == name
+    };
+    let schedules = select_for_cluster(recorded_schedules()?, SCHEDULES, has_name)?;
     let nodes = BalancedCluster::start("")?;
-    replay_all(&nodes.servers(), &cases).await?;
+    replay_all(&nodes.servers(), &schedules).await?;
     nodes.check()
 }
 

@@ -1,8 +1,8 @@
 //! The way Rutile is deployed, three nodes behind a load balancer, for tests that also run on a playground.
 //!
-//! Running all such tests on a cluster takes too long for every change, so `make test` runs a rotating [`Share`].
+//! Running all such tests on a cluster takes too long for every change, so `make test` runs a fixed [`selection`].
 
-mod share;
+pub mod selection;
 mod splitter;
 
 use std::io::Write;
@@ -13,7 +13,6 @@ use anyhow::{Result, bail, ensure};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-pub use self::share::Share;
 pub use self::splitter::Splitter;
 use crate::cluster::Cluster;
 use crate::ports;
