@@ -1,6 +1,6 @@
 //! Tests the etcd service with `etcdctl` against any member of a three-member group.
 //!
-//! The tests print a notice and pass if `etcdctl` (Debian package etcd-client) is not installed.
+//! The tests fail if `etcdctl` (Debian package etcd-client) is missing. `make setup` installs it.
 
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;

@@ -5,9 +5,9 @@ mod generator;
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::process::{Ports, ServerProcess, binary, connect, localhost, words};
+use rutile_tests::ports;
+use rutile_tests::process::{Ports, ServerProcess, connect, localhost, words};
 use rutile_tests::wait::wait_until;
-use rutile_tests::{ports, tools};
 
 use crate::operations::machines::{Shell, expect_contains, expect_failure, sql};
 
@@ -134,14 +134,12 @@ async fn zone_is_the_same_everywhere_until_an_administrator_changes_it() -> Resu
 }
 
 #[test]
+#[cfg_attr(any(not(test_build), lacks = "imitation"), ignore = "needs the executable of the test build")]
 fn upgrade_keeps_the_zone_on_which_the_servers_agree() -> Result<()> {
     let mut servers = Servers::new()?;
     let (variable, release) = OLD_RELEASE;
-    if !servers.shell.run(&format!("{variable}={release} rutile --version"))?.ends_with(release) {
-        ensure!(!binary()?.ends_with("test/release/rutile"), "the test build imitates no release");
-        tools::skip("the upgrade", "only the test build can imitate a release");
-        return Ok(());
-    }
+    let version = servers.shell.run(&format!("{variable}={release} rutile --version"))?;
+    ensure!(version.ends_with(release), "the executable cannot imitate a release: {version}");
     start(&mut servers.playground, &[("TZ", "Europe/Berlin"), OLD_RELEASE])?;
     start(&mut servers.playground, &[("TZ", "Europe/Berlin")])?;
     start(&mut servers.second, &[("TZ", "Asia/Tokyo")])?;
