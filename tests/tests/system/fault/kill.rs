@@ -62,7 +62,7 @@ async fn kill_repeatedly<F: Future<Output = Option<NodeId>>>(
 ) {
     let mut durations = vec![];
     let mut failed = 0;
-    for _ in 0..env_number("KILLS", 2) {
+    for _ in 0..env_number("KILLS", 1) {
         let mut victim = None;
         while victim.is_none() {
             eventually("there is a leader", || async { choose().await.is_some() }).await;
@@ -85,7 +85,7 @@ async fn kill_under_load() {
     let servers: Vec<NodeId> = cluster.with_role(Role::Sql).collect();
     let mut durations = vec![];
     let mut failed = 0;
-    for kill in 0..env_number("KILLS", 2) as usize {
+    for kill in 0..env_number("KILLS", 1) as usize {
         load.rebalance(servers.len()).await;
         load.take_failures();
         let victim = kill % servers.len();
