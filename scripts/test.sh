@@ -7,13 +7,19 @@
 # The test build optimizes the workspace's crates lightly (test-rustc.sh), which compiles much faster than
 # the release build, and shares the release build's dependencies. Its executables are in test/release of the
 # target directory, so release/rutile is always the fully optimized one. If RUTILE_BIN is set, the system tests
-# and the SQL cases run against that executable instead.
+# and the SQL cases run against that executable instead. TEST_BUILD=release selects the release build for the
+# tests and the executable.
+#
+# Every test has a timeout (test-runner.py). The script lists the slowest tests, and fails if no test has run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-export CARGO_BUILD_BUILD_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}
-export CARGO_TARGET_DIR=$CARGO_BUILD_BUILD_DIR/test
-export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}
-export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/test-rustc.sh
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}
+if [ "${TEST_BUILD:-}" != release ]; then
+  export CARGO_BUILD_BUILD_DIR=$CARGO_TARGET_DIR
+  export CARGO_TARGET_DIR=$CARGO_BUILD_BUILD_DIR/test
+  export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1}
+  export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/test-rustc.sh
+fi
 options=(--release --locked)
 
 # Tests that need one of these are reported as ignored; see tests/build.rs. `make setup` installs all other programs.
@@ -33,4 +39,20 @@ if [ -z "${RUTILE_BIN:-}" ] && [[ ! " $* " =~ " "(--lib|--doc|--test\ integratio
   cargo build "${options[@]}" --workspace --bin rutile
   export RUTILE_BIN=$CARGO_TARGET_DIR/release/rutile
 fi
-exec cargo test "${options[@]}" "$@"
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+export RUTILE_TEST_TIMES=$work/times
+status=0
+cargo test "${options[@]}" --config "target.'cfg(unix)'.runner = 'scripts/test-runner.py'" "$@" || status=$?
+
+# The runner creates the file unless the tests are only compiled or listed.
+if [ -s "$RUTILE_TEST_TIMES" ]; then
+  echo "slowest tests, without their waits for the limiter:"
+  LC_ALL=C sort -rn "$RUTILE_TEST_TIMES" |
+    awk -F '\t' -v count="${SLOWEST_TESTS:-10}" 'NR <= count { printf "%8s s  %s  %s\n", $1, $2, $3 }'
+elif [ -e "$RUTILE_TEST_TIMES" ] && [ $status = 0 ]; then
+  echo "no test has run: the arguments match no test, or only ignored tests" >&2
+  status=1
+fi
+exit $status

@@ -6,17 +6,12 @@ cd "$(dirname "$0")/.."
 
 unsafe_code='^\s*([^/[:space:]].*)?\bunsafe\s*(\{|\(|(fn|impl|extern|trait)\b)'
 # Valgrind runs one thread at a time. Without fair scheduling, a thread that spins can starve the others.
-runner='valgrind --quiet --error-exitcode=99 --fair-sched=yes --leak-check=no'
-log=$(mktemp)
-trap 'rm -f "$log"' EXIT
+runner='scripts/test-runner.py valgrind --quiet --error-exitcode=99 --fair-sched=yes --leak-check=no'
+export TEST_TIMEOUT_SECONDS=${TEST_TIMEOUT_SECONDS:-7200}
 
 # Runs the tests that the arguments select, and fails unless there are some.
 run_tests() {
-  RUST_TEST_THREADS=1 scripts/test.sh --config "target.'cfg(unix)'.runner = '$runner'" "$@" | tee "$log" || return
-  if ! grep -q '^test result: ok\. [1-9]' "$log"; then
-    echo "no test matches '$*': add one, or name the module's tests in $0" >&2
-    return 1
-  fi
+  RUST_TEST_THREADS=1 scripts/test.sh --config "target.'cfg(unix)'.runner = '$runner'" "$@"
 }
 
 # Runs the unit tests of the module in a file.
@@ -52,6 +47,7 @@ for file in $files; do
 done
 if [ ${#failed[@]} -gt 0 ]; then
   echo "failed under valgrind: ${failed[*]}" >&2
+  echo "if a module has no tests, add one, or name the tests that cover it in $0" >&2
   exit 1
 fi
 echo "valgrind found no errors"

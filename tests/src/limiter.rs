@@ -8,15 +8,20 @@
 //! let _permit = Permit::acquire(Weight::CpuHeavy);
 //! ```
 //!
-//! - Permits are granted in arrival order, so a heavy test is not starved by light ones.
-//! - A thread that already holds a permit gets further ones at once and for free, so a test can start several
-//!   clusters without a deadlock. It must start them on its own thread.
+//! - Permits are granted in arrival order, so light tests cannot starve a heavy test.
+//! - A thread that already holds a permit gets further permits at once, and they take no slots. A test can
+//!   therefore start several clusters without a deadlock, provided that it starts them on its own thread.
 //! - A waiting test occupies a libtest thread. Adjacent heavy tests therefore lower the parallelism, which is
 //!   intended: the CPUs are busy then.
+//! - The time that a test waits counts neither towards its timeout nor towards its reported duration.
 
 use std::collections::HashMap;
+use std::io::Write;
 use std::sync::{Condvar, LazyLock, Mutex};
 use std::thread::ThreadId;
+
+/// The environment variable that `scripts/test-runner.py` sets. That script times the tests.
+pub const TEST_RUNNER: &str = "RUTILE_TEST_RUNNER";
 
 /// How many slots a test takes.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +58,34 @@ fn total_slots() -> usize {
     crate::tools::env_number("RUTILE_TEST_SLOTS", 4 * cpus as u64) as usize
 }
 
+/// Stops the test runner's clock for the current test, until it is dropped.
+pub(crate) struct Waiting(());
+
+impl Waiting {
+    pub(crate) fn begin() -> Waiting {
+        report_to_runner("waiting");
+        Waiting(())
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        report_to_runner("resumed");
+    }
+}
+
+/// Prints an event of the current test in libtest's JSON format. A test's thread has the name of the test.
+fn report_to_runner(event: &str) {
+    if std::env::var_os(TEST_RUNNER).is_none() {
+        return;
+    }
+    let thread = std::thread::current();
+    let name = thread.name().unwrap_or_default();
+    let line = format!("{{ \"type\": \"test\", \"name\": \"{name}\", \"event\": \"{event}\" }}\n");
+    // libtest would capture the output of `print!`.
+    std::io::stdout().write_all(line.as_bytes()).ok();
+}
+
 /// The right to run a test; released when dropped, on any thread.
 #[must_use]
 pub struct Permit(ThreadId);
@@ -63,6 +96,7 @@ impl Permit {
         let thread = std::thread::current().id();
         let total = total_slots();
         let slots = (weight as usize).min(total);
+        let _waiting = Waiting::begin();
         let mut state = STATE.lock().unwrap();
         if let Some(holder) = state.holders.get_mut(&thread) {
             holder.permits += 1;

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 
 use super::{Cluster, NodeId, Role, sql};
 use crate::devices::{self, Devices};
-use crate::limiter::Weight;
+use crate::limiter::{Waiting, Weight};
 use crate::network::{CLIENT_HOST, Network};
 use crate::process::{ServerProcess, binary, words};
 use crate::wait::{TIMEOUT, eventually, holds_within, until_async, wait_until};
@@ -126,7 +126,9 @@ impl TablePrefix {
 impl Cluster {
     /// Starts all processes and waits until SQL is served and every region is fully replicated.
     pub async fn launch(spec: ClusterSpec) -> Self {
+        let waiting = Waiting::begin();
         let guard = CLUSTER_LOCK.lock().await;
+        drop(waiting);
         let kv_settings = format!("{KV_CONFIG}{}", spec.raft_config);
         let mut cluster = Cluster::empty(Weight::TimingSensitive, kv_settings).unwrap();
         let library = spec.devices.then(|| devices::build_library(cluster.dir()));
@@ -313,8 +315,8 @@ impl Cluster {
         self.store_process(region.leader?).await
     }
 
-    /// Runs `rutile doctor`, and returns the check and the message of each warning and problem. It leaves out those
-    /// about the open file limit and the free space of the test machine.
+    /// Runs `rutile doctor`, and returns the check and the message of each warning and problem. It leaves out
+    /// the findings about the open file limit and the free space of the test machine.
     pub async fn doctor(&self) -> Vec<(String, String)> {
         self.doctor_with(&[]).await
     }
