@@ -55,7 +55,7 @@ pub struct SltConnection {
     address: (String, u16),
     conn: Option<Conn>,
     verbose_errors: bool,
-    /// Splits the tables after each statement that may have filled one.
+    /// Splits the tables after each statement that may have added keys.
     splitter: Option<Arc<Splitter>>,
 }
 

@@ -1,8 +1,8 @@
 //! A proxy in front of a store that holds selected commits until the test lets them through.
 //!
-//! It holds the prewrite of a transaction before the store sees it. The sender then waits between two of its commits, while
-//! its other requests and those of other servers pass. This stops a schema change at any of its stages without any help
-//! from the server, so it also works with the executable of an earlier release.
+//! The proxy holds the prewrite of a transaction before the store sees it. The sending server then waits between
+//! two of its commits, while all other requests pass. This stops a schema change at any of its stages without help
+//! from the server, so the proxy also works with the executable of an earlier release.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -202,7 +202,7 @@ impl FailoverClient {
         self.server_index % self.servers.len()
     }
 
-    /// Drops the connection and selects the server for the next one.
+    /// Drops the connection and selects the server for the next connection.
     pub fn switch_to(&mut self, server: usize) {
         self.server_index = server;
         self.conn = None;

@@ -173,7 +173,7 @@ impl Table {
     }
 }
 
-/// Runs `queries` random queries on a new table of `rows` rows, and describes those whose plan is bad.
+/// Runs `queries` random queries on a new table of `rows` rows, and describes each query whose plan is bad.
 ///
 /// # Errors
 ///

@@ -56,7 +56,8 @@ impl Line<'_> {
         Ok(matches!(access.as_deref(), Some("ref" | "ref_or_null" | "range")))
     }
 
-    /// Creates the table for this line, unless it is that of the `previous` column type.
+    /// Creates the table for this line. The existing table is kept if the `previous` line had the same column
+    /// type.
     async fn prepare(&self, session: &mut Session, previous: &mut String) -> Result<()> {
         let Line { ty, stored, .. } = *self;
         if std::mem::replace(previous, ty.to_owned()) == ty {

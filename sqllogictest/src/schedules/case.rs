@@ -43,7 +43,8 @@ pub const HANGS: &str = "hangs";
 /// The outcome of a deadlock victim's statement.
 pub const DEADLOCK: &str = "error 1213";
 
-/// The outcomes of one step by session: that of its own statement, and those of the waiting statements that end.
+/// The outcomes of one step, by session. They cover the step's own statement, and the waiting statements that
+/// end during the step.
 pub type Outcomes = BTreeMap<usize, String>;
 
 /// One statement of a schedule.

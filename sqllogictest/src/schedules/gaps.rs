@@ -133,7 +133,7 @@ impl Rows {
         }
         let is_past = |statement: &Statement, locks_gaps: bool| {
             // The duplicate check of REPLACE or an upsert scans the unique index up to the next value. If the
-            // statement changes a key, that can follow any value.
+            // statement changes a key, the checked value is unknown, so any record may be the next.
             if column == UNIQUE && !statement.overwrites.is_empty() {
                 let precedes = |value: &i32| *value < key && !self.separate(&held.table, column, *value, key);
                 return statement.entries.is_empty() || statement.overwrites.iter().any(precedes);

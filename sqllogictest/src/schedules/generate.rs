@@ -69,7 +69,7 @@ struct Scan {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ordering {
     Any,
-    /// Not full scans: in UPDATE and DELETE, MySQL sorts those or not depending on its statistics.
+    /// Range scans only. In UPDATE and DELETE, MySQL's statistics decide whether it sorts a full scan.
     OfRanges,
     Never,
 }
@@ -281,7 +281,7 @@ impl Generator {
         self.searching(kind, format!("SELECT {columns} FROM {source}{clauses}{offset}{lock}"), search)
     }
 
-    /// Returns an assignment, and the index entry that it inserts if that is known.
+    /// Returns an assignment, and the index entry that it inserts if the entry is known.
     fn assignment(&mut self, table: &'static str) -> (String, Option<(&'static str, usize, i32)>) {
         let column = self.pick(&[ID, if table == PARENT { UNIQUE } else { NON_UNIQUE }, NON_UNIQUE]);
         let name = COLUMNS[column];

@@ -1,6 +1,7 @@
 //! The compatibility of metadata locks, as `performance_schema.metadata_locks` names them (MySQL's `sql/mdl.cc`).
 
-/// For each type of a request: the granted types, and then the pending types, that it waits for.
+/// Each row has the type of a request, the types of granted locks for which the request waits, and the types
+/// of pending requests for which it waits. For example, `SH` waits for a granted `X`, but not for a pending `X`.
 const OBJECT_CONFLICTS: [(&str, &[&str], &[&str]); 10] = [
     ("S", &["X"], &["X"]),
     ("SH", &["X"], &[]),

@@ -292,12 +292,14 @@ impl Checker {
                 if !has_shrunk {
                     return Ok(smallest);
                 }
-                (next, has_shrunk) = (0, false);
+                next = 0;
+                has_shrunk = false;
                 continue;
             };
             let candidate = self.compare(plan).await?;
             if let Some(candidate) = candidate.filter(|candidate| candidate.reproduces(&smallest)) {
-                (smallest, has_shrunk) = (candidate, true);
+                smallest = candidate;
+                has_shrunk = true;
             } else {
                 next += 1;
             }

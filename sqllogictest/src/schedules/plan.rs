@@ -167,7 +167,7 @@ impl Plan {
         reads
     }
 
-    /// Returns the plans that are one step simpler, starting with those that lack a whole session.
+    /// Returns the plans that are one step simpler. The plans that lack a whole session come first.
     pub fn simplifications(&self) -> Vec<Plan> {
         let mut plans = Vec::new();
         let mut add = |change: &dyn Fn(&mut Plan)| {

@@ -46,8 +46,9 @@ impl Mark {
     }
 }
 
-/// The error for a statement on MySQL that neither ends nor waits. One that backs off from a deadlock can run into it
-/// again and again, for as long as a third session keeps its locks.
+/// The error for a statement on MySQL that neither ends nor waits. A statement that backs off from a
+/// deadlock can run into the same deadlock again and again, for as long as a third session keeps its
+/// locks.
 #[derive(Debug)]
 pub struct Livelock;
 
@@ -166,7 +167,8 @@ impl Recorder {
         Ok(outcomes)
     }
 
-    /// Returns the session that closed a cycle of waits for rows: the one whose wait is not among the `known` ones.
+    /// Returns the session that closed a cycle of waits for rows. That session's wait is new, so it is not
+    /// in `known`.
     pub(super) fn deadlock_victim(&self, known: &[Wait]) -> Option<usize> {
         let is_deadlocked =
             |wait: &&Wait| self.server.is_on_cycle(wait.waiter, |awaited| *awaited == Awaited::Row);
@@ -218,7 +220,7 @@ impl<'a> Recording<'a> {
                 (None, None) => break,
             }
             while let Some(session) = self.racing_waiter() {
-                // InnoDB may still prefer the waiter that this one waited for to an earlier one.
+                // Even after this waiter is cancelled, InnoDB may prefer its blocker to an earlier waiter.
                 if self.recorder.server.waiters().len() > 2 {
                     self.mark(self.steps.len(), session, Exemption::Race);
                 }
@@ -317,7 +319,7 @@ impl<'a> Recording<'a> {
     }
 
     /// Returns the latest waiter if one release could resume two statements at once. A third waiter is never kept,
-    /// because InnoDB prefers a waiter that blocks others to an earlier one.
+    /// because InnoDB lets a waiter that blocks other sessions overtake an earlier waiter.
     fn racing_waiter(&self) -> Option<usize> {
         let server = &self.recorder.server;
         // InnoDB releases a transaction's exclusive and shared lock on a record one by one, and a shared waiter can
@@ -331,9 +333,8 @@ impl<'a> Recording<'a> {
                 > 1
         };
         let take_turns = |first: &Wait, second: &Wait| {
-            let (Some(a), Some(b)) = (server.lock(&first.requested), server.lock(&second.requested)) else {
-                return false;
-            };
+            let Some(a) = server.lock(&first.requested) else { return false };
+            let Some(b) = server.lock(&second.requested) else { return false };
             (&a.table, &a.index, &a.data) == (&b.table, &b.index, &b.data)
                 && covers_record(a)
                 && covers_record(b)
@@ -360,8 +361,9 @@ impl<'a> Recording<'a> {
         }
     }
 
-    /// Marks a step that resumed several statements, unless each could only start when the previous one had ended.
-    /// That is not so if locks are released early or their record disappears.
+    /// Marks a step that resumed several statements as a race, if they could overlap. They can overlap if
+    /// locks are released early or if a locked record disappears. Otherwise, each statement starts only
+    /// after the previous statement has ended.
     fn mark_race(&mut self, step: usize, sql: &str, before: &[Wait], outcomes: &Outcomes) {
         let waits = &self.recorder.server.waits;
         let has_ended = |wait: &&Wait| !waits.iter().any(|other| other.requested == wait.requested);

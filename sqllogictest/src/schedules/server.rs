@@ -193,8 +193,8 @@ impl Server {
         Ok(())
     }
 
-    /// Ends a schedule at any step and resets its sessions. If `reuse` is set, empties its tables for a later one;
-    /// otherwise drops them.
+    /// Ends a schedule at any step and resets its sessions. If `reuse` is set, empties its tables for a later
+    /// schedule; otherwise drops them.
     pub(super) async fn end(&mut self, reuse: bool) -> Result<()> {
         for session in 0..=SETUP {
             if self.is_running(session) {
@@ -336,13 +336,15 @@ impl Server {
                 _ => POLL_PAUSE,
             };
             if (must_pause || !is_expected) && self.collect(pause, outcomes).await? {
-                (must_pause, was_blocked) = (false, false);
+                must_pause = false;
+                was_blocked = false;
                 continue;
             }
             let waits = self.read_waits().await?;
             let previous = std::mem::replace(&mut self.waits, waits);
             let is_blocked = (0..=SETUP).all(|session| self.is_quiet(session));
-            // A reading is not atomic, so several waits, or an unexpected one, need a second reading.
+            // The lock tables are not read atomically. If several statements wait, or if a wait is unexpected,
+            // a second reading must confirm the first.
             let is_certain =
                 (is_expected && self.running.len() <= 1) || (was_blocked && previous == self.waits);
             if !was_blocked || previous != self.waits {
@@ -361,7 +363,8 @@ impl Server {
                 outcomes.extend(hanging.map(|session| (session, HANGS.to_owned())));
                 break;
             }
-            (must_pause, was_blocked) = (true, is_blocked);
+            must_pause = true;
+            was_blocked = is_blocked;
         }
         Ok(())
     }

@@ -318,7 +318,7 @@ impl Cluster {
         self.node_addresses.push([store, sql]);
     }
 
-    /// Adds a store without starting it. `advertise` maps its port to the one that it advertises.
+    /// Adds a store without starting it. `advertise` maps its listening port to the port that it advertises.
     ///
     /// # Errors
     ///

@@ -26,7 +26,8 @@ const NODES: usize = 3;
 /// Pause between two searches for tables to split.
 const SPLIT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Three nodes, and a load balancer that gives each new connection to the next one. All end when it is dropped.
+/// Three nodes, and a load balancer that gives each new connection to the next node. Dropping the cluster
+/// stops the nodes and the load balancer.
 pub struct BalancedCluster {
     /// The port of the load balancer.
     pub port: u16,
@@ -65,7 +66,8 @@ impl BalancedCluster {
         Ok(balanced)
     }
 
-    /// Runs a task until the cluster is dropped. It gets its own thread, because tests block theirs.
+    /// Runs a task until the cluster is dropped. The task gets its own thread, because a test may block
+    /// the test's thread.
     fn spawn(&mut self, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();

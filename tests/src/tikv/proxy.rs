@@ -146,7 +146,7 @@ impl Proxy {
         Ok(Response::from_parts(head, Body::new(StreamBody::new(stream::iter(first).chain(rest)))))
     }
 
-    /// Returns a message of batched responses, or breaks the stream if one of them must be dropped.
+    /// Returns a message of batched responses, or breaks the stream if a response must be dropped.
     async fn inspect_responses(&self, message: Bytes, loss: &Loss) -> Result<Bytes> {
         let batch = BatchCommandsResponse::decode(message.clone())?;
         let largest = batch.responses.iter().map(Message::encoded_len).max().unwrap_or(0);

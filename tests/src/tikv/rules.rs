@@ -118,7 +118,8 @@ fn check_has_timestamp(version: u64, keys: &[Bytes]) -> Result<()> {
     Ok(())
 }
 
-/// Changes a response of the HTTP API to that of TiKV's PD, which reports no flow per second and does not sort regions.
+/// Rewrites a response of the HTTP API as TiKV's PD would send it. That PD reports no flow per second and does
+/// not sort regions.
 pub(super) fn apply_to_http_response(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(apply_to_http_response),

@@ -78,7 +78,7 @@ pub enum Expectation {
     Success,
     /// The rows, counts, error and warnings are the same.
     SameResponse,
-    /// The rows are the same, unless one of them is an error.
+    /// The rows are the same, unless either response is an error.
     SameRows,
 }
 

@@ -15,7 +15,7 @@ use self::generate::{Expectation, Step};
 use super::mutation::INTERNAL_ERROR;
 use super::{Finding, format_row};
 
-/// The switches that are variables of their own, beside those of `rutile_fast_paths`.
+/// The variables that switch a fast path which `rutile_fast_paths` does not cover.
 const VARIABLES: [&str; 3] = ["rutile_coprocessor", "rutile_result_cache", "rutile_text_plan_cache"];
 /// Numbers of rows that suffice for the coprocessor and DataFusion's operators, and for a bulk load.
 const LARGE_INPUT_ROWS: usize = 1200;
@@ -34,7 +34,7 @@ pub async fn compare_fast_paths(server: &Playground, seed: u64) -> Result<Option
     let mut rng = StdRng::seed_from_u64(seed);
     let is_full = seed.is_multiple_of(4);
     let script = generate::script(&mut rng, if is_full { BULK_LOAD_ROWS } else { LARGE_INPUT_ROWS });
-    // The plan cache's key includes the database, so earlier rounds have no effect on this one.
+    // The plan cache's key includes the database, so earlier rounds have no effect on this round.
     let mut fast = Side::open(server, format!("fuzz_fast_{seed}")).await?;
     let mut general = Side::open(server, format!("fuzz_general_{seed}")).await?;
     let switches = general.turn_off(|| is_full || rng.random()).await?;

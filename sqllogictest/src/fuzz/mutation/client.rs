@@ -31,11 +31,11 @@ pub enum Cell {
 /// The rows of a result, sorted.
 pub type Rows = Vec<Vec<Cell>>;
 
-/// Runs a statement. Returns `None` if it has no result set, or one that is too large to keep.
+/// Runs a statement. Returns `None` if it has no result set, or if the result is too large to keep.
 ///
 /// # Errors
 ///
-/// Returns the server's error, or that of the connection.
+/// Fails if the server returns an error or the connection breaks.
 pub async fn execute(conn: &mut Conn, sql: &str, request: Request<'_>) -> mysql_async::Result<Option<Rows>> {
     let Request::Prepared(executions) = request else { return read(conn.query_iter(sql).await?).await };
     let statement = conn.prep(sql).await?;

@@ -121,7 +121,7 @@ async fn view_definitions(watchdog: &mut Watchdog<'_>, tokens: &Tokens) -> Resul
 }
 
 /// Returns whether a query takes a column from an arbitrary row of a group, so that its result is undefined.
-/// Those are the queries that ONLY_FULL_GROUP_BY rejects.
+/// ONLY_FULL_GROUP_BY rejects exactly such queries.
 async fn reads_arbitrary_row(watchdog: &mut Watchdog<'_>, sql: &str) -> Result<bool> {
     const NOT_GROUPED: [u16; 2] = [1055, 1140];
     let strict = "CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'ONLY_FULL_GROUP_BY')";
@@ -162,7 +162,7 @@ struct Parameters {
     text: String,
     /// The query with other integers.
     other_text: String,
-    /// The other integers, and then the original ones.
+    /// The parameters of two executions: first the integers of `other_text`, and then the original integers.
     executions: [Vec<Value>; 2],
 }
 

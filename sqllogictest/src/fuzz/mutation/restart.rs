@@ -28,7 +28,7 @@ const OBJECTS: [(&str, char, [&str; 2]); 2] = [
 ];
 
 /// Kills the server and starts it again. Returns a description of the problem, if there is one. A server that does
-/// not come back is replaced by an empty one.
+/// not come back is replaced by a new server without data.
 ///
 /// # Errors
 ///

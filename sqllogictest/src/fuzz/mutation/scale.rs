@@ -45,7 +45,7 @@ const NESTED_QUERIES: [&str; 7] = [
     "SELECT 1 WHERE EXISTS ($)",
     "WITH fuzz_c AS ($) SELECT * FROM fuzz_c UNION SELECT * FROM fuzz_c",
 ];
-/// Bodies of common table expressions with the column `c`, each of which reads the previous one, `$`.
+/// Bodies of common table expressions with the column `c`, in which `$` stands for the previous expression.
 const CHAINED_CTES: [&str; 5] = [
     "SELECT c FROM $",
     "SELECT c + c FROM $",
@@ -56,7 +56,7 @@ const CHAINED_CTES: [&str; 5] = [
 
 /// Returns a larger form of a statement, with up to `count_max` repetitions of one of its parts.
 pub fn scale(rng: &mut StdRng, statement: &str, count_max: usize) -> Option<String> {
-    // Counts are log-uniform: exponential growth shows at small ones, and the limits reject most large ones.
+    // Counts are log-uniform: exponential growth shows at small counts, and the limits reject most large counts.
     let count = (count_max as f64).powf(rng.random_range(0.2..1.0)) as usize;
     let tokens = Tokens::new(statement);
     match rng.random_range(0..if tokens.is_query() { 12 } else { 8 }) {

@@ -134,7 +134,7 @@ impl<'a> Watchdog<'a> {
         }
         let (outcome, mut delay) = self.watch(sql, request).await?;
         if delay.is_some() && !self.is_stopped {
-            // A busy machine causes delays too, so only one that repeats is a finding.
+            // A busy machine causes delays too, so a delay is a finding only if it repeats.
             delay = self.watch(sql, request).await?.1;
         }
         if let Some(problem) = delay {

@@ -20,7 +20,7 @@ const QUERIES: [&str; 10] = [
     "SELECT COUNT(*) FROM ($) fuzz_d WHERE NOT EXISTS ($)",
 ];
 
-/// Returns the statements that run `statement` inside one or two others.
+/// Returns the statements that run `statement` inside one or two enclosing statements.
 pub fn wrap(rng: &mut StdRng, statement: &str) -> Vec<String> {
     let is_query = Tokens::new(statement).is_query();
     let sql = if is_query && rng.random() {

@@ -14,7 +14,7 @@ use crate::schedules::case::{CANCEL, DEADLOCK, HANGS, OK, SETUP, Step, WAITS};
 use crate::schedules::server::{Awaited, Server};
 
 /// Runs the rest of a schedule after it has differed, and appends what happens to `steps`. The statements of a blocked
-/// session are postponed, and those of the separate session come last.
+/// session are postponed, and the statements of the [`SETUP`] session come last.
 pub async fn finish(server: &mut Server, rest: &[Step], steps: &mut Vec<Step>) -> Result<()> {
     let mut pending: Vec<&Step> = rest.iter().filter(|step| step.sql != CANCEL).collect();
     while !steps.last().is_some_and(|step| step.outcomes.values().any(|outcome| outcome == HANGS)) {

@@ -95,7 +95,8 @@ pub async fn record(recorder: &mut Recorder, plan: &Plan) -> Result<(Vec<Step>, 
 struct Recording<'a> {
     recorder: &'a mut Recorder,
     plan: &'a Plan,
-    /// The position of each session's latest statement. Those past the end of the plan are its endings.
+    /// The position of each session's latest statement. A position past the end of the plan refers to the
+    /// [`endings`].
     latest: Vec<Option<usize>>,
     steps: Vec<Step>,
     marks: Vec<Mark>,
@@ -176,7 +177,8 @@ impl Recording<'_> {
         let has_ended = |wait: &&Wait| !after.iter().any(|other| other.requested == wait.requested);
         let resumed: Vec<&Wait> =
             before.iter().filter(has_ended).filter(|wait| wait.waiter != session).collect();
-        // One of two conflicting requests for an object goes first. An online change lets others in again.
+        // Two conflicting requests for one object take turns, so they do not race. An online change is the
+        // exception, because it lets other statements in before it ends.
         let take_turns = |first: &Wait, second: &Wait| match (&first.awaited, &second.awaited) {
             (Awaited::Metadata(a), Awaited::Metadata(b)) => {
                 let is_online = |wait: &Wait| {
@@ -186,9 +188,11 @@ impl Recording<'_> {
             }
             _ => false,
         };
-        // A statement that releases its session's locks and then takes others competes with those that it resumes.
+        // A statement that releases its session's locks and then takes new locks competes with the statements
+        // that it resumes.
         let competes = Effect::of(sql).commits_implicitly();
-        // So does one that gives up the lock of a handler, if it names a table of the statement that it resumes.
+        // A statement that gives up the lock of a handler competes too, if it names a table of the resumed
+        // statement.
         let shares_table = |wait: &Wait| {
             let other = self.latest_sql(wait.waiter).unwrap_or_default();
             self.has_handler(session) && tables(sql).any(|table| tables(other).any(|name| name == table))

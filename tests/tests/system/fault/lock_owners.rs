@@ -159,11 +159,12 @@ impl Scenario {
     }
 
     /// Makes the victim lead every region except that of `guards`, whose locks would be lost with it. Returns
-    /// the leader of that one.
+    /// the leader of the region of `guards`.
     async fn place_leaders(&self, victim: usize) -> Result<NodeId> {
         let cluster = &self.cluster;
         cluster.wait_for_recovery(NODES).await;
-        let (victim, survivor) = (self.nodes[victim], self.nodes[(victim + 1) % NODES]);
+        let survivor = self.nodes[(victim + 1) % NODES];
+        let victim = self.nodes[victim];
         let guards = cluster.region_of_table("test.guards")?.id;
         for region in cluster.regions()? {
             let node = if region.id == guards { survivor } else { victim };

@@ -81,7 +81,8 @@ async fn modes_restrict_the_clients_of_every_server() -> Result<()> {
          CREATE USER app; GRANT ALL ON test.* TO app",
     )
     .await?;
-    let (mut app, mut open) = (connect_as(second.port, "app").await?, connect_as(second.port, "app").await?);
+    let mut app = connect_as(second.port, "app").await?;
+    let mut open = connect_as(second.port, "app").await?;
     app.query_drop("USE test; XA START 'x'; INSERT INTO t VALUES (1); XA END 'x'; XA PREPARE 'x'").await?;
     open.query_drop("BEGIN; INSERT INTO test.t VALUES (2)").await?;
 

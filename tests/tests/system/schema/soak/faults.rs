@@ -140,7 +140,9 @@ impl SoakNemesis {
             std::mem::take(&mut self.faults).into_iter().partition(|fault: &ActiveFault| fault.end <= until);
         self.faults = active;
         for fault in expired {
-            if let (Victim::Sql(server), true) = (fault.victim, fault.is_killed) {
+            if fault.is_killed
+                && let Victim::Sql(server) = fault.victim
+            {
                 self.starting.insert(server, self.cluster.sql[server].log().len());
             }
             let process = self.process(fault.victim);
