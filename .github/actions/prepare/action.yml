@@ -1,0 +1,31 @@
+name: Prepare the container
+description: Adds to the rust:bookworm image what `make setup` does not install.
+runs:
+  using: composite
+  steps:
+    - name: Install Clippy and rustfmt, and trust the checkout
+      shell: bash
+      # The checkout belongs to the runner's user, and the container runs as root.
+      run: |
+        rustup component add clippy rustfmt
+        git config --global --add safe.directory "$GITHUB_WORKSPACE"
+    # `make setup` uses micromamba for the prebuilt RocksDB and for MySQL.
+    - uses: mamba-org/setup-micromamba@v2
+      with:
+        init-shell: none
+    # Debian's Go is too old for the client tests.
+    - uses: actions/setup-go@v5
+      with:
+        go-version-file: tests/clients/go/tikv/go.mod
+        cache: false
+    - name: Install the packages
+      shell: bash
+      run: make setup
+    # Without these, tests would be reported as ignored, and the job would still succeed.
+    - name: Check that all tests can run
+      shell: bash
+      run: |
+        scripts/mysql.sh is-installed
+        RUTILE_MYSQL_VERSION=5.7.20 scripts/mysql.sh is-installed
+        unshare --net true
+        unshare --mount mount -t tmpfs tmpfs /tmp
