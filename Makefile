@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
 export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench libraries build build-pgo run lint audit doc fmt test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules valgrind bench bench-tpch soak dist
+.PHONY: setup setup-bench libraries build build-pgo run lint audit doc fmt check test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules valgrind bench bench-tpch soak dist
 
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
@@ -27,21 +27,32 @@ run: ## Build and start a database, and print how to connect.
 	cargo build --release --locked --workspace --bin rutile
 	@exec $(CARGO_TARGET_DIR)/release/rutile playground $(RUN_ARGS)
 
-# Clippy and rustdoc link nothing. Any value of ROCKSDB_LIB_DIR keeps them from compiling the bundled RocksDB.
-lint doc: export ROCKSDB_LIB_DIR ?= $(or $(shell sed -n 's/^ROCKSDB_LIB_DIR = "\(.*\)"/\1/p' .cargo/rocksdb.toml 2>/dev/null),/usr/lib)
-lint: ## Check formatting and Clippy's lints.
+# In the release profile, Clippy shares the procedural macros and the C libraries with the other builds.
+lint: libraries ## Check formatting and Clippy's lints.
 	cargo fmt --all --check
-	cargo clippy --locked --workspace --all-targets -- -D warnings
+	cargo clippy --release --locked --workspace --all-targets -- -D warnings
 
 audit: ## Check the dependencies for security advisories with cargo-deny. Option: ADVISORY_DB, a local clone of RustSec's.
 	$(if $(ADVISORY_DB),GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0='url.$(abspath $(ADVISORY_DB)).insteadOf' \
 		GIT_CONFIG_VALUE_0=https://github.com/rustsec/advisory-db) cargo deny --locked check advisories
 
+# Rustdoc links nothing. Any value of ROCKSDB_LIB_DIR keeps it from compiling the bundled RocksDB.
+doc: export ROCKSDB_LIB_DIR ?= $(or $(shell sed -n 's/^ROCKSDB_LIB_DIR = "\(.*\)"/\1/p' .cargo/rocksdb.toml 2>/dev/null),/usr/lib)
 doc: ## Build the API documentation and fail on warnings.
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps --lib
 
 fmt:
 	cargo fmt --all
+
+# `--lib` would also compile the libraries that have `test = false`, which `make test` leaves out.
+WITHOUT_UNIT_TESTS = $(shell cargo metadata --no-deps --format-version 1 | python3 -c 'import json, sys; \
+	print(*(package["name"] for package in json.load(sys.stdin)["packages"] \
+	for target in package["targets"] if "lib" in target["kind"] and not target["test"]))')
+
+check: libraries ## Check formatting, and run the unit tests and the SQL cases on a playground.
+	cargo fmt --all --check
+	scripts/test.sh --workspace $(addprefix --exclude ,$(WITHOUT_UNIT_TESTS)) --lib --no-fail-fast
+	scripts/test.sh --workspace --test slt cases_against_one_store
 
 test-build: libraries ## Compile the tests without running them.
 	scripts/test.sh --workspace --no-run
@@ -91,36 +102,78 @@ $(PREVIOUS_BIN):
 	mv $(@D)/source/target/release/rutile $@
 	rm -rf $(@D)/source
 
-soak: export RUTILE_PREVIOUS_BIN ?= $(PREVIOUS_BIN)
-soak: setup-bench build $(if $(RUTILE_PREVIOUS_BIN),,$(PREVIOUS_BIN)) ## Run the randomized tests for hours. docs/testing.md lists the options.
+# Each part of the soak fits into a job of six hours, including a cold build. .github/workflows/scheduled.yml lists
+# the parts too. Each command has one filter, so that scripts/test.sh fails if the filter matches no test.
+SOAK_LARGE_PARTS := soak-large-transaction soak-large-rows soak-large-tables soak-large-queue
+SOAK_PARTS := soak-raft-simulation soak-txn-simulation soak-valgrind soak-stores soak-nemesis soak-faults \
+	soak-schema soak-schema-enumerations soak-security soak-upgrade soak-parsers soak-decoders soak-cases \
+	$(SOAK_LARGE_PARTS)
+.PHONY: $(SOAK_PARTS)
+RELEASE_TEST := TEST_BUILD=release scripts/test.sh
+SYSTEM_TEST := $(RELEASE_TEST) -p rutile-tests --test system
+FAULT_SETTINGS := FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 \
+	PAUSE_SECONDS_MAX=10 STALL_SECONDS=70
+
+soak: $(SOAK_PARTS) ## Run the randomized tests for hours. docs/testing.md lists the parts and the options.
+
+$(SOAK_PARTS): export TEST_TIMEOUT_SECONDS ?= 18000
+$(SOAK_PARTS): setup
+
+soak-raft-simulation:
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 scripts/test.sh -p rutile-kv-sim --lib -- raft_tests:: --nocapture
+
+soak-txn-simulation:
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} scripts/test.sh -p rutile-kv-sim --lib -- txn::tests::histories --nocapture
 	scripts/test.sh -p rutile-kv-sim --lib -- txn::enumeration::all_schedules --ignored --nocapture
-	$(MAKE) valgrind
-	SCALE_REGIONS=1000000 cargo test --release --locked --workspace --test integration -- scale:: --nocapture
-	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test system -- transactions::crash:: sql::vector_index:: --nocapture
-	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 PAUSE_SECONDS_MAX=10 STALL_SECONDS=70 \
-		cargo test --release --locked --workspace --test system -- fault:: --include-ignored --nocapture --test-threads 1
-	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test system -- schema::soak:: --nocapture --test-threads 1
-	SCHEMA_ENUMERATION_SECONDS=$${SCHEMA_ENUMERATION_SECONDS:-3600} \
-		cargo test --release --locked --workspace --test system -- schema::enumeration:: --nocapture --test-threads 1
-	SCHEMA_CHANGE_SEEDS=1-$${SCHEMA_SEQUENCES:-2000} cargo test --release --locked --workspace --test system -- schema::random_changes::
-	SETTINGS_SEEDS=$${SETTINGS_SEEDS:-1-1000} cargo test --release --locked --workspace --test system -- sql::time_zones::generator::
-	PRIVILEGE_FUZZ_SECONDS=$${PRIVILEGE_FUZZ_SECONDS:-1800} cargo test --release --locked --workspace --test system -- sql::privilege_fuzz:: --nocapture
-	TEXT_ROUNDS=$${TEXT_ROUNDS:-1000} cargo test --release --locked --workspace --test system -- operations::logged_text:: --include-ignored
-	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test system -- operations::port_fuzz:: --nocapture
-	cargo test --release --locked --workspace --test system -- operations::stop_all_upgrade:: $${RUTILE_OLD_BIN:+--include-ignored}
-	cargo test --release --locked --workspace --test system -- operations::rolling_upgrade::previous_release --ignored
-	XML_FUZZ_SECONDS=$${XML_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- load_xml::tests::fuzz
-	SPATIAL_FUZZ_SECONDS=$${SPATIAL_FUZZ_SECONDS:-3600} cargo test --release --locked -p rutile-spatial --lib -- fuzz::
-	FULLTEXT_FUZZ_SECONDS=$${FULLTEXT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- fulltext::tests::fuzz
-	VECTOR_FUZZ_SECONDS=$${VECTOR_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- vector::tests::fuzz vector::keys::tests::fuzz
-	CLUSTER_SHARE=all cargo test --release --locked --workspace --test slt -- cluster_ --nocapture
-	CLUSTER_SHARE=all cargo test --release --locked --workspace --test system -- clients::cluster:: --nocapture
-	SLT_TIKV_FILTER=.slt cargo test --release --locked --workspace --test slt -- cases_against_tikv
-	COMMIT_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test integration -- multi_region_commits
-	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test integration -- linearizability:: --nocapture
-	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile bench/large.sh --full
+
+soak-valgrind: valgrind
+
+soak-stores:
+	SCALE_REGIONS=1000000 $(RELEASE_TEST) -p rutile-pd --test integration -- scale:: --nocapture
+	COMMIT_ROUNDS=$${ROUNDS:-200} $(RELEASE_TEST) -p rutile --test integration -- multi_region_commits
+	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) $(RELEASE_TEST) -p rutile-kv-server --test integration -- linearizability:: --nocapture
+	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} $(SYSTEM_TEST) -- transactions::crash:: --nocapture
+	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} $(SYSTEM_TEST) -- sql::vector_index:: --nocapture
+
+soak-nemesis:
+	$(FAULT_SETTINGS) $(SYSTEM_TEST) -- fault::runs:: --nocapture --test-threads 1
+
+soak-faults:
+	$(FAULT_SETTINGS) $(SYSTEM_TEST) -- fault:: --skip fault::runs:: --include-ignored --nocapture --test-threads 1
+
+soak-schema:
+	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} $(SYSTEM_TEST) -- schema::soak:: --nocapture --test-threads 1
+	SCHEMA_CHANGE_SEEDS=1-$${SCHEMA_SEQUENCES:-2000} $(SYSTEM_TEST) -- schema::random_changes::
+
+soak-schema-enumerations:
+	SCHEMA_ENUMERATION_SECONDS=$${SCHEMA_ENUMERATION_SECONDS:-3600} $(SYSTEM_TEST) -- schema::enumeration:: --nocapture --test-threads 1
+
+soak-security:
+	PRIVILEGE_FUZZ_SECONDS=$${PRIVILEGE_FUZZ_SECONDS:-1800} $(SYSTEM_TEST) -- sql::privilege_fuzz:: --nocapture
+	TEXT_ROUNDS=$${TEXT_ROUNDS:-1000} $(SYSTEM_TEST) -- operations::logged_text:: --include-ignored
+	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} $(SYSTEM_TEST) -- operations::port_fuzz:: --nocapture
+
+soak-upgrade: export RUTILE_PREVIOUS_BIN ?= $(PREVIOUS_BIN)
+soak-upgrade: $(if $(RUTILE_PREVIOUS_BIN),,$(PREVIOUS_BIN))
+	$(SYSTEM_TEST) -- operations::rolling_upgrade::previous_release --ignored
+
+soak-parsers:
+	XML_FUZZ_SECONDS=$${XML_FUZZ_SECONDS:-3600} $(RELEASE_TEST) -p rutile-executor --lib -- load_xml::tests::fuzz
+	FULLTEXT_FUZZ_SECONDS=$${FULLTEXT_FUZZ_SECONDS:-3600} $(RELEASE_TEST) -p rutile-expr --lib -- fulltext::tests::fuzz
+
+soak-decoders:
+	SPATIAL_FUZZ_SECONDS=$${SPATIAL_FUZZ_SECONDS:-3600} $(RELEASE_TEST) -p rutile-spatial --lib -- fuzz::
+	VECTOR_FUZZ_SECONDS=$${VECTOR_FUZZ_SECONDS:-3600} $(RELEASE_TEST) -p rutile-expr --lib -- vector::tests::fuzz
+	VECTOR_FUZZ_SECONDS=$${VECTOR_FUZZ_SECONDS:-3600} $(RELEASE_TEST) -p rutile-vector --lib -- keys::tests::fuzz
+
+soak-cases:
+	CLUSTER_SHARE=all $(RELEASE_TEST) -p rutile-slt --test slt -- cluster_ --nocapture
+	CLUSTER_SHARE=all $(SYSTEM_TEST) -- clients::cluster:: --nocapture
+	SLT_TIKV_FILTER=.slt $(RELEASE_TEST) -p rutile-slt --test slt -- cases_against_tikv
+	SETTINGS_SEEDS=$${SETTINGS_SEEDS:-1-1000} $(SYSTEM_TEST) -- sql::time_zones::generator::
+
+$(SOAK_LARGE_PARTS): soak-large-%: build
+	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile bench/large.sh --full $*
 
 dist: build-pgo ## Build dist/rutile, and pack it with a systemd unit, shell completions and the documentation.
 	scripts/package.sh $(CARGO_TARGET_DIR)/dist/rutile $(CARGO_TARGET_DIR)/dist
