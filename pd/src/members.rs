@@ -15,7 +15,7 @@ use rutile_proto::pdpeerpb::Introduction;
 
 use crate::config::{Config, Member, initial_members};
 use crate::error::{Error, Result};
-use crate::replicated::MEMBER_SLOTS;
+use crate::replicated::{ELECTION_TIMEOUT_FILE, MEMBER_SLOTS};
 use crate::state_file;
 
 /// File in the data directory that identifies its member.
@@ -107,6 +107,16 @@ impl Members {
     #[must_use]
     pub fn is_claimed(dir: &Path) -> bool {
         dir.join(IDENTITY_FILE).exists() || dir.join("raft").exists()
+    }
+
+    /// Returns whether a release before 0.5.0 was the last to use a data directory. It only reads.
+    ///
+    /// Later releases keep a copy of each of the two [state files](state_file). The loss of one copy is merely damage.
+    #[must_use]
+    pub fn is_from_old_release(dir: &Path) -> bool {
+        let identity = dir.join(IDENTITY_FILE);
+        let election_timeout = dir.join("raft").join(ELECTION_TIMEOUT_FILE);
+        identity.exists() && !state_file::has_copy(&identity) && !state_file::has_copy(&election_timeout)
     }
 
     /// Writes this member's identity to a new data directory, or verifies the identity of an existing one.

@@ -1,6 +1,6 @@
 //! PD's small text files, each of which has a copy with a checksum.
 //!
-//! `<name>` holds only the text, as earlier releases expect, and decides whether the file exists. `<name>.copy` holds
+//! `<name>` holds only the text, as release 0.5.0 expects, and decides whether the file exists. `<name>.copy` holds
 //! the CRC32 of the text on its first line, and then the text. A valid copy takes precedence, so damage to either file
 //! has no effect.
 
@@ -40,10 +40,15 @@ pub(crate) fn repair(path: &Path, text: &str) -> Result<()> {
     {
         return Ok(());
     }
-    if copy_path(path).exists() {
+    if has_copy(path) {
         tracing::warn!(path = %path.display(), "repairing a damaged file or its copy; check the disk");
     }
     write(path, text)
+}
+
+/// Returns whether a file has a copy, even a damaged one.
+pub(crate) fn has_copy(path: &Path) -> bool {
+    copy_path(path).exists()
 }
 
 /// Makes the creations, renames and removals of a directory's files durable.

@@ -28,8 +28,8 @@ pub struct Release(pub u32, pub u32, pub u32);
 /// A running process whose release is before [`Release::OLDEST_COMPATIBLE`].
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "{process} runs a release before {oldest}, which cannot run beside Rutile {current}; stop all processes of \
-     the cluster, then start all of them with the new release",
+    "{process} runs a release before {oldest}, which cannot run beside Rutile {current}; dump its cluster with \
+     Rutile {oldest}, and load the dump into a new cluster",
     oldest = Release::OLDEST_COMPATIBLE,
     current = Release::current()
 )]

@@ -64,7 +64,7 @@ pub fn check_data_dir(dir: &Path, master: Option<&MasterKey>) -> Result<()> {
     if !dir.is_dir() {
         return Ok(());
     }
-    release::check_stamp(dir)?;
+    release::check_directory(dir)?;
     let servers = Servers::find(dir);
     // A store that has lost its key file would otherwise pass for a store that has yet to be converted.
     for store in &servers.stores {
@@ -130,7 +130,7 @@ fn write_new_key(path: &Path) -> io::Result<()> {
 }
 
 fn convert(dir: &Path, master: &MasterKey) -> Result<()> {
-    release::check_stamp(dir)?;
+    release::check_directory(dir)?;
     let servers = Servers::find(dir);
     if servers.dirs().next().is_none() {
         return Err(Error::Ctl(format!(

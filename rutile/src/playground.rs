@@ -310,13 +310,13 @@ fn data_dir(config: &PlaygroundConfig) -> Result<(PathBuf, Option<tempfile::Temp
     Ok((config.data_dir.clone(), None))
 }
 
-/// Creates a data directory if necessary, and checks that it is writable and not from a later release.
+/// Creates a data directory if necessary, and checks that it is writable and that this release can read it.
 ///
 /// # Errors
 ///
 /// Fails with `DataDir` if it cannot be created or written.
 pub fn prepare_dir(dir: &Path) -> Result<()> {
-    release::check_stamp(dir)?;
+    release::check_directory(dir)?;
     std::fs::create_dir_all(dir).map_err(|e| data_dir_error(dir, &e.to_string()))?;
     let probe = dir.join(format!(".probe-{}", std::process::id()));
     std::fs::write(&probe, b"").map_err(|e| data_dir_error(dir, &e.to_string()))?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use rutile_net::http;
 use rutile_pd::PdService;
+use rutile_pd::members::Members;
 use rutile_proto::release::Release;
 
 use crate::error::{Error, Result};
@@ -32,12 +33,20 @@ fn write_stamp(dir: &Path, release: Release) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Checks that this release can read a data directory.
+/// Checks that this release can read a data directory. It changes nothing.
 ///
 /// # Errors
 ///
-/// Fails if the directory has the stamp of a later release.
-pub fn check_stamp(dir: &Path) -> Result<()> {
+/// Fails if the directory has the stamp of a later release, or a PD member of a release before 0.5.0.
+pub fn check_directory(dir: &Path) -> Result<()> {
+    // A separate member has the directory to itself. The member of a node or a playground has a subdirectory.
+    if Members::is_from_old_release(dir) || Members::is_from_old_release(&dir.join("pd")) {
+        return Err(Error::Config(format!(
+            "data directory {} comes from a release before 0.5.0, whose data is not supported; dump it with Rutile \
+             0.5.0, and load the dump into a new cluster",
+            dir.display()
+        )));
+    }
     let checked = Release::current().check_reads(read_stamp(dir));
     checked.map_err(|refusal| Error::Config(format!("data directory {}: {refusal}", dir.display())))
 }

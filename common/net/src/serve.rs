@@ -19,7 +19,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
-use rutile_proto::release::IncompatibleRelease;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -30,9 +29,9 @@ use tonic::Status;
 use tower::ServiceExt;
 
 use crate::client_certificate::TlsSession;
+use crate::descriptors;
 use crate::dial::Stream;
 use crate::tls::{self, CertRole, ClientAuth};
-use crate::{descriptors, release};
 
 /// Time allowed for in-flight requests when a connection is shut down. It is bounded because streams never
 /// finish on their own.
@@ -256,9 +255,6 @@ fn serve_connection(
                     // Without certificates, any web page that an administrator opens could otherwise post to this port.
                     Ok((StatusCode::FORBIDDEN, "this port does not serve web pages' requests")
                         .into_response())
-                } else if release::is_incompatible(&request, required) {
-                    let refusal = IncompatibleRelease { process: "this process".to_owned() };
-                    Ok(Status::failed_precondition(refusal.to_string()).into_http())
                 } else {
                     router.oneshot(request).await
                 }

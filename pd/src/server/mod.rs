@@ -96,7 +96,7 @@ impl Server {
     /// # Errors
     ///
     /// Fails if the configuration is invalid, the data directory is locked or corrupt, the master key does not
-    /// fit it, another member rejects this one, or a member or store runs an incompatible release.
+    /// fit it, another member rejects this one, or a member runs an incompatible release.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             config.validate()?;
@@ -197,7 +197,6 @@ impl Server {
             clock,
         });
         service.check_own_release()?;
-        release::check_stores_stopped(&service.store).await?;
         files::repair_state_files(&service).await;
         let rewrites = supervisor::spawn("pd-files", files::run_rewrites(Arc::downgrade(&service)));
         let polls = supervisor::spawn("pd-clock", timekeeper.run(move || role.term()));

@@ -2,8 +2,7 @@
 //! processes cannot join.
 //!
 //! A cluster starts at the release of its oldest founder, and rises by itself only as far as
-//! [`Release::OLDEST_COMPATIBLE`]. A member or store that is recorded with an [incompatible](Release::is_compatible)
-//! release can only return with a compatible one, so it does not prevent that.
+//! [`Release::OLDEST_COMPATIBLE`], once Rutile's stores have replaced those of TiKV.
 //!
 //! Beyond that, it rises only when an upgrade is finalized. That is one write, under the locks with which stores and nodes
 //! register, so a process that goes back meanwhile either prevents it or is refused. Separate members register without a
@@ -14,10 +13,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
-use prost::Message as _;
 use rutile_net::release::UpgradeState;
 use rutile_net::strip_scheme;
-use rutile_proto::metapb::{Store, StoreState};
 use rutile_proto::release::Release;
 
 use super::PdService;
@@ -25,7 +22,6 @@ use super::http_admin::ApiError;
 use super::join::{self, NodeDescription};
 use super::leader::LeaderState;
 use super::roster::Roster;
-use crate::cluster::STORE_PREFIX;
 use crate::error::{Error, Result};
 use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
@@ -53,19 +49,6 @@ pub(super) fn check(store: &ReplicatedStore, release: Release) -> std::result::R
 /// upgrade to a later release has been finalized.
 pub(super) fn check_own(store: &ReplicatedStore) -> Result<()> {
     check(store, Release::current()).map_err(Error::Invalid)
-}
-
-/// Checks that the stores which last registered with an incompatible release are not running.
-pub(super) async fn check_stores_stopped(store: &ReplicatedStore) -> Result<()> {
-    let records = store.read().system_scan(STORE_PREFIX);
-    let addresses: Vec<String> = records
-        .into_iter()
-        .filter_map(|(_, record)| Store::decode(record).ok())
-        .filter(|store| store.state() != StoreState::Tombstone)
-        .filter(|store| !Release::from_store_version(&store.version).is_compatible())
-        .map(|store| store.address)
-        .collect();
-    Ok(rutile_net::release::check_processes(&addresses).await?)
 }
 
 /// Returns the name and the release of each member and store that has not been removed, whether or not it is running.
@@ -97,7 +80,7 @@ fn upgrade_state(roster: &Roster, leader_state: &LeaderState) -> UpgradeState {
     UpgradeState { enabled, processes: process_releases(roster, leader_state) }
 }
 
-/// Gives a release to a new cluster, or to one that had incompatible or foreign processes. The caller must hold
+/// Gives a release to a new cluster, or to one that had foreign processes. The caller must hold
 /// `release_lock`.
 pub(super) async fn initialize(roster: &Roster, leader_state: &LeaderState) -> Result<()> {
     let recorded = current(&roster.store);

@@ -57,7 +57,7 @@ pub async fn run(args: &RecoverArgs) -> Result<()> {
 
 async fn run_on_directories(args: &RecoverArgs) -> Result<()> {
     for dir in args.data_dir.iter().chain(&args.pd_dir).chain(&args.kv_dir) {
-        crate::release::check_stamp(dir)?;
+        crate::release::check_directory(dir)?;
     }
     let given_plan: Option<RecoveryPlan> = args.plan.as_deref().map(read_file).transpose()?;
     crate::config::install_master_key(args.encryption_key.as_deref())?;

@@ -83,8 +83,7 @@ pub struct Account {
     /// The last schema version that let the account read more than before. `None` if that preceded release 0.6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub horizon: Option<i64>,
-    /// The legacy grant format of early releases: lowercase databases with all privileges (`*` is global),
-    /// each with its GRANT OPTION.
+    /// The grants in the format of release 0.1. They are read only to refuse the record, which would otherwise lose them.
     #[serde(default, skip_serializing)]
     all_on: BTreeMap<String, bool>,
 }
@@ -364,25 +363,16 @@ impl Account {
         [&self.auth, &self.old_auth].into_iter().filter(|auth| !auth.is_empty())
     }
 
-    /// Deserializes an account, upgrading the legacy format.
+    /// Deserializes an account.
     ///
     /// # Errors
     ///
-    /// Fails if the record is corrupt.
+    /// Fails if the record is corrupt, or has the format of release 0.1.
     pub fn decode(value: &[u8]) -> Result<Account> {
         let corrupt = |error| Error::internal(format!("corrupt account record: {error}"));
-        let mut account: Account = serde_json::from_slice(value).map_err(corrupt)?;
-        for (database, grantable) in std::mem::take(&mut account.all_on) {
-            let option = if grantable { Privileges::GRANT } else { Privileges::NONE };
-            if database == "*" {
-                account.grants.global = Privileges::GLOBAL_LEVEL.or(option);
-                account.grants.dynamic = Grants::all().dynamic;
-                account.grants.dynamic.values_mut().for_each(|grant_option| *grant_option = grantable);
-            } else {
-                // The legacy format stored names, not patterns.
-                let pattern = database.replace('_', "\\_").replace('%', "\\%");
-                account.grants.databases.insert(pattern, Privileges::DATABASE_LEVEL.or(option));
-            }
+        let account: Account = serde_json::from_slice(value).map_err(corrupt)?;
+        if !account.all_on.is_empty() {
+            return Err(Error::OldData { subject: format!("The account '{}'", account.name.user) });
         }
         Ok(account)
     }
@@ -409,12 +399,9 @@ mod tests {
     }
 
     #[test]
-    fn legacy_format_is_decoded() {
-        let stored = r#"{"user":"app","host":"%","plugin":"CachingSha2Password","auth":"","locked":false,"all_on":{"my_shop":false}}"#;
-        let account = Account::decode(stored.as_bytes()).unwrap();
-        assert_eq!(account.grants.databases.get("my\\_shop"), Some(&Privileges::DATABASE_LEVEL));
+    fn format_of_the_first_release_is_refused() {
         let stored =
             r#"{"user":"root","host":"%","plugin":"CachingSha2Password","auth":"","all_on":{"*":true}}"#;
-        assert_eq!(Account::decode(stored.as_bytes()).unwrap(), Account::root());
+        assert!(matches!(Account::decode(stored.as_bytes()), Err(Error::OldData { .. })));
     }
 }

@@ -22,7 +22,7 @@ use super::backup_error;
 use super::bucket::{self, INVALID_LOCATION};
 use super::policy::StoragePolicy;
 use crate::scope::BackupScope;
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 use rutile_executor::bulk::Priority;
 use rutile_parser::NameCase;
 
@@ -49,8 +49,8 @@ pub struct BackupMetadata {
     format: u32,
     pub cluster_id: u64,
     pub scope: BackupScope,
-    /// The cluster's `lower_case_table_names`.
-    #[serde(rename = "lower_case_table_names", default = "NameCase::unrecorded")]
+    /// The cluster's `lower_case_table_names`. The lack of this field identifies a backup of a release before 0.5.0.
+    #[serde(rename = "lower_case_table_names")]
     pub name_case: NameCase,
     /// The key derivation salt, if the backup is encrypted.
     salt: Option<[u8; 16]>,
@@ -135,8 +135,7 @@ impl BackupStorage {
     /// Fails if it does not, or the metadata cannot be read.
     pub async fn check_identity(&self, cluster_id: u64, scope: &BackupScope) -> Result<()> {
         let is_same = self.metadata().await?.is_some_and(|metadata| {
-            // The tasks of release 0.4 have no cluster ID.
-            [0, metadata.cluster_id].contains(&cluster_id)
+            metadata.cluster_id == cluster_id
                 && metadata.scope == *scope
                 && self.unseal(METADATA_FILE, &metadata.password_check).is_ok()
         });
@@ -153,10 +152,15 @@ impl BackupStorage {
     ///
     /// # Errors
     ///
-    /// Fails if the metadata is unreadable or corrupt.
+    /// Fails if the metadata is unreadable or corrupt, or if a release before 0.5.0 has written it.
     pub async fn metadata(&self) -> Result<Option<BackupMetadata>> {
         let Some(text) = self.get(METADATA_FILE).await? else { return Ok(None) };
-        serde_json::from_slice(&text).map(Some).map_err(|_| self.corrupt(METADATA_FILE))
+        let fields: serde_json::Value =
+            serde_json::from_slice(&text).map_err(|_| self.corrupt(METADATA_FILE))?;
+        if fields["format"] == 1 && fields.get("lower_case_table_names").is_none() {
+            return Err(Error::OldData { subject: format!("The backup at {}", self.location) });
+        }
+        serde_json::from_value(fields).map(Some).map_err(|_| self.corrupt(METADATA_FILE))
     }
 
     /// Reads the metadata, if there is any, and verifies the password.
@@ -248,11 +252,11 @@ impl BackupStorage {
     }
 
     /// Returns an error about this location.
-    pub fn error(&self, message: impl std::fmt::Display) -> rutile_error::Error {
+    pub fn error(&self, message: impl std::fmt::Display) -> Error {
         backup_error(format!("{} {message}", self.location))
     }
 
-    fn corrupt(&self, name: &str) -> rutile_error::Error {
+    fn corrupt(&self, name: &str) -> Error {
         self.error(format!("is corrupt: {name} failed its integrity check"))
     }
 

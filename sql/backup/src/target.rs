@@ -113,7 +113,7 @@ impl RestoreTarget {
     ///
     /// # Errors
     ///
-    /// Fails if two of their names are the same in the cluster.
+    /// Fails if two of their names are the same in the cluster, or a table is in an old form.
     pub fn select(
         backup_schema: &InfoSchema,
         scope: &BackupScope,
@@ -167,6 +167,7 @@ impl RestoreTarget {
             for old in
                 entry.tables.values().filter(|table| scope.has_table(backup_case, &entry.info.name, table))
             {
+                old.check_form(&entry.info.name)?;
                 let (database, name) = renamed(&entry.info.name, &old.name);
                 let mut new = TableInfo { name, ..public_definition(old) };
                 let dropped = new.foreign_keys.extract_if(.., |key| {

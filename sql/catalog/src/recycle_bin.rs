@@ -11,7 +11,7 @@ use rutile_client::{Client, Snapshot, TxnOptions};
 use rutile_proto::ids::Timestamp;
 
 use crate::estimate::{self, Detail};
-use crate::meta::recycle_bin::{BinEntry, BinObject, Operation, entries, objects};
+use crate::meta::recycle_bin::{BinEntry, BinObject, entries, objects};
 use crate::meta::{self, Deletion, DroppedTable, Meta};
 use rutile_error::Result;
 use rutile_schema::model::{HandleKind, TableId, TableInfo};
@@ -130,27 +130,14 @@ pub async fn purge(client: &Client, entries: &[BinEntry]) -> Result<()> {
 ///
 /// Fails if the catalog cannot be read or written.
 pub async fn purge_evicted(client: &Client) -> Result<()> {
-    rewrite_records(client, |meta, records, _| {
-        for dropped in records.into_iter().filter(|dropped| dropped.deletion == Deletion::Evicted) {
-            meta.put_dropped(&DroppedTable { deletion: Deletion::Purged, ..dropped })?;
-        }
-        Ok(())
-    })
-    .await
-}
-
-/// Commits the writes of `change`, which is given the deletion records and the schema version that its transaction sees.
-async fn rewrite_records(
-    client: &Client,
-    change: impl Fn(&Meta<'_>, Vec<DroppedTable>, i64) -> Result<()>,
-) -> Result<()> {
     let mut retries = 0;
     loop {
         let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
         let meta = Meta::new(&txn).await?;
         let records = meta::dropped_tables(&client.snapshot(meta.ts())).await?;
-        let version = meta.version().await?;
-        change(&meta, records, version)?;
+        for dropped in records.into_iter().filter(|dropped| dropped.deletion == Deletion::Evicted) {
+            meta.put_dropped(&DroppedTable { deletion: Deletion::Purged, ..dropped })?;
+        }
         match txn.commit().await {
             Err(error) if error.is_retryable_transaction() && retries < RETRIES_MAX => retries += 1,
             result => return Ok(result.map(drop)?),
@@ -271,33 +258,10 @@ fn estimate_bytes<'a>(
     })
 }
 
-/// Converts the deletion records of release 0.4: recoverable tables enter the bin, and the rest counts as dropped now.
-///
-/// # Errors
-///
-/// Fails if the catalog cannot be read or written.
-pub(crate) async fn adopt_old_records(client: &Client) -> Result<()> {
-    rewrite_records(client, |meta, mut old, version| {
-        old.retain(|dropped| dropped.version == 0);
-        for dropped in &old {
-            meta.put_dropped(&DroppedTable { version, definition: None, ..dropped.clone() })?;
-        }
-        for definition in old.into_iter().filter_map(|dropped| dropped.definition) {
-            let database = &definition.database;
-            let table = &definition.table;
-            let entry =
-                BinEntry::of_table(database, table, Operation::DropTable, definition.version, meta.ts().0);
-            entry.data.iter().try_for_each(|id| meta.delete_dropped(&DroppedTable::garbage(*id, None)))?;
-            meta.put_bin_entry(&entry, &[BinObject::Table(definition.table)])?;
-        }
-        Ok(())
-    })
-    .await
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::meta::recycle_bin::Operation;
 
     /// Returns entries of 10 bytes, each dropped at the second that is its version.
     fn bin(versions: &[i64]) -> Vec<BinEntry> {

@@ -9,8 +9,6 @@ use rutile_proto::key::KeyRange;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Release 0.4 started some records of tables and jobs with one of these markers, which carry no information.
-const MARKERS: [&[u8]; 2] = [b"triggers:", b"gated:"];
 /// Number of times that an update of a record is repeated after a conflict.
 pub const UPDATE_RETRIES_MAX: u32 = 10;
 
@@ -51,8 +49,7 @@ pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Vec<u8>> {
 ///
 /// Fails if the record is corrupt.
 pub fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T> {
-    let unmarked = MARKERS.into_iter().find_map(|marker| value.strip_prefix(marker));
-    serde_json::from_slice(unmarked.unwrap_or(value)).map_err(|error| {
+    serde_json::from_slice(value).map_err(|error| {
         Error::internal(format!("the catalog record at {} is corrupt: {error}", hex::encode(key)))
     })
 }

@@ -248,6 +248,7 @@ impl Flashback {
                     BinObject::Database(info) => database = Some(info),
                     BinObject::Program(program) => programs.push(Arc::unwrap_or_clone(program)),
                     BinObject::Table(old) => {
+                        old.check_form(&entry.database)?;
                         let mut table = columns::public_definition(&old).shared();
                         // A replica learns the counter only from the definition.
                         let next = auto_id::next_unused(catalog, &table).await?;

@@ -576,6 +576,7 @@ errors! {
     /// still open.
     ResultUndetermined => 1105u16, "HY000", "result undetermined: the transaction may or may not have been committed";
     ForeignData { key: String } => 1105u16, "HY000", "This TiKV cluster holds TiDB's data (key {key}), which Rutile would destroy; give Rutile a cluster of its own";
+    OldData { subject: String } => 1105u16, "HY000", "{subject} comes from a release before 0.5.0, whose data is not supported; dump it with Rutile 0.5.0, and load the dump";
     UpgradeRefused { reason: String } => 9170u16, "HY000", "The upgrade cannot be finalized: {reason}";
     ServerUnreachable { address: String, reason: String } => 1105u16, "HY000", "The SQL server at {address} is unreachable: {reason}";
     PdUnavailable { reason: String } => 9001u16, "HY000", "Placement driver is unavailable: {reason}";

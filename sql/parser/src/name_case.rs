@@ -30,11 +30,6 @@ pub enum NameCase {
 }
 
 impl NameCase {
-    /// Returns the value of a cluster or a backup that records none, as those of releases up to 0.4 do.
-    pub fn unrecorded() -> NameCase {
-        NameCase::Insensitive
-    }
-
     /// Returns the rules for the name of `database` and the names of its tables.
     #[must_use]
     pub fn within(self, database: &str) -> NameCase {

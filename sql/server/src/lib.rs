@@ -116,7 +116,7 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// Fails if the TLS or password configuration is invalid, a SQL server of an incompatible release is running,
+    /// Fails if the TLS or password configuration is invalid, the catalog comes from a release before 0.5.0,
     /// or the cluster, its time, the catalog or the statistics cannot be read.
     pub fn start(
         mut config: Config,
@@ -141,14 +141,14 @@ impl Server {
                     "the stores are not Rutile stores: coprocessor pushdown and bulk load are disabled"
                 );
             }
+            let refused = |e: rutile_error::Error| StartError(e.to_string());
+            rutile_catalog::service::upgrade::check_origin(&client).await.map_err(refused)?;
             let without_time =
                 |e: rutile_client::Error| StartError(format!("cannot get the cluster time: {e}"));
             let clock = ClusterClock::open(&client).await.map_err(without_time)?;
             clock.synchronize().await.map_err(without_time)?;
             rutile_catalog::foreign_data::check(&client).await.map_err(|e| StartError(e.to_string()))?;
-            let refused = |e: rutile_error::Error| StartError(e.to_string());
             rutile_catalog::service::upgrade::refresh(&client).await.map_err(refused)?;
-            rutile_catalog::service::release::check_servers_stopped(&client).await.map_err(refused)?;
             let name_case = name_case(&client, config.lower_case_table_names).await?;
             let entered = timeline::enter(&client).await;
             entered.map_err(|e| StartError(format!("cannot start the recovered cluster's timeline: {e}")))?;
@@ -156,7 +156,6 @@ impl Server {
             let catalog =
                 Catalog::start(client.clone(), config.lease_file.as_deref(), peers, name_case).await;
             let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
-            rutile_catalog::service::release::exclude_servers(&client).await.map_err(refused)?;
             let instance = Instance::new(config, client, catalog);
             start_vector_maintenance(&instance);
             serve_explain_requests(&instance);

@@ -430,7 +430,6 @@ impl Statistics {
     /// Fails if a request to the cluster fails or stored statistics are corrupt.
     pub fn load<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            store::add_summaries(client).await?;
             let mut update = store::all(client).await?;
             // A table without a record has been removed.
             for table in self.table_ids() {

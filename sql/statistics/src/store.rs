@@ -37,8 +37,6 @@ const COUNTS_PREFIX: &[u8] = b"mstat/c";
 const DIFFS_MAX: u64 = 4096;
 /// Maximum number of tables whose counts one transaction writes or one request reads.
 pub(super) const BATCH_TABLES_MAX: usize = 512;
-/// Maximum number of analyses that one transaction reads.
-const BATCH_ANALYSES_MAX: usize = 16;
 /// Maximum number of attempts of a write that conflicts with other servers.
 const ATTEMPTS_MAX: u32 = 40;
 
@@ -461,9 +459,6 @@ pub(super) enum StatsWrite<'a> {
     AddCounts(&'a [(TableId, TableCounts)]),
     /// Deletes all statistics of tables.
     Remove(&'a [TableId]),
-    /// Stores the summaries of analyses that have none. It makes no version, because each server does so before it reads
-    /// any record.
-    AddSummaries(&'a [TableId]),
 }
 
 impl StatsWrite<'_> {
@@ -471,7 +466,7 @@ impl StatsWrite<'_> {
         let tables: Vec<TableId> = match self {
             StatsWrite::Analysis { table, .. } => vec![*table],
             StatsWrite::AddCounts(changes) => changes.iter().map(|(table, _)| *table).collect(),
-            StatsWrite::Remove(tables) | StatsWrite::AddSummaries(tables) => tables.to_vec(),
+            StatsWrite::Remove(tables) => tables.to_vec(),
         };
         let values = txn.batch_get(update_keys(&tables)).await?;
         let mut update = decode_update(&values, &tables)?;
@@ -503,17 +498,6 @@ impl StatsWrite<'_> {
                     *record = TableRecord::default();
                 }
             }
-            StatsWrite::AddSummaries(_) => {
-                for (table, record) in &update.records {
-                    if record.summary.is_some() {
-                        continue;
-                    }
-                    let Some(value) = txn.get(&id_key(TABLE_PREFIX, *table)).await? else { continue };
-                    let summary = decode::<StoredStats>(&value)?.summary();
-                    txn.put(id_key(SUMMARY_PREFIX, *table), encode(&summary)?)?;
-                }
-                return Ok(Update::default());
-            }
         }
         update.version += 1;
         txn.put(VERSION_KEY, encode(&update.version)?)?;
@@ -544,23 +528,4 @@ impl StatsWrite<'_> {
         }
         Err(Error::internal("failed to write statistics: too many write conflicts"))
     }
-}
-
-/// Returns the tables that have a key under `prefix`.
-async fn tables_under(snapshot: &Snapshot, prefix: &[u8]) -> Result<BTreeSet<TableId>> {
-    let options = ScanOptions { key_only: true, ..ScanOptions::default() };
-    let pairs = snapshot.scan(KeyRange::prefix(prefix), options).collect().await?;
-    pairs.iter().map(|pair| table_of_key(prefix, &pair.key)).collect()
-}
-
-/// Stores the summaries of the analyses of releases up to 0.4, which have none.
-pub(super) async fn add_summaries(client: &Client) -> Result<()> {
-    let snapshot = client.snapshot(client.timestamp().await?);
-    let analyzed = tables_under(&snapshot, TABLE_PREFIX).await?;
-    let summarized = tables_under(&snapshot, SUMMARY_PREFIX).await?;
-    let lacking: Vec<TableId> = analyzed.difference(&summarized).copied().collect();
-    for tables in lacking.chunks(BATCH_ANALYSES_MAX) {
-        StatsWrite::AddSummaries(tables).commit(client).await?;
-    }
-    Ok(())
 }

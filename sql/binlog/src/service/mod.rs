@@ -158,15 +158,6 @@ impl Binlog {
         *self.settings.write() = settings;
     }
 
-    /// Reads the settings that release 0.4 stored with the log.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the head cannot be read.
-    pub async fn legacy_settings(&self) -> Result<Settings> {
-        Ok(self.poll().await?.legacy_settings.clone())
-    }
-
     /// Turns the log on, unless it is. If it was on before, it continues in a new file, after an INCIDENT event
     /// that stops consumers who have missed the changes in between.
     ///

@@ -41,7 +41,7 @@ const LARGE_UPDATE_BYTES: usize = 64 << 10;
 pub type Write = (Bytes, Option<Bytes>);
 
 /// The global variables that govern the log.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default)]
 pub struct Settings(BTreeMap<String, u64>);
 
 impl Settings {
@@ -57,7 +57,7 @@ impl Settings {
     }
 
     /// Returns the value of a variable, or `None` if it has its default.
-    pub fn get(&self, variable: &str) -> Option<u64> {
+    fn get(&self, variable: &str) -> Option<u64> {
         self.0.get(variable).copied()
     }
 
@@ -161,9 +161,6 @@ pub struct Head {
     pub end: u64,
     /// The records before this address have been deleted.
     pub swept: u64,
-    /// The settings of release 0.4, which stored them here instead of in the catalog.
-    #[serde(rename = "settings")]
-    pub legacy_settings: Settings,
 }
 
 impl Head {

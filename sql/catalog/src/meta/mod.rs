@@ -63,9 +63,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_auth::{Account, AccountName, AccountSet};
 use rutile_base::Reservation;
-use rutile_client::{Client, ReadView, ScanOptions, Snapshot, Transaction};
+use rutile_client::{ReadView, ScanOptions, Snapshot, Transaction};
 use rutile_cluster::auto_increment::sequence;
-use rutile_cluster::records::{decode, encode, id_at, id_key, update};
+use rutile_cluster::records::{decode, encode, id_at, id_key};
 use rutile_error::{Error, Result};
 use rutile_parser::NameCase;
 use rutile_proto::codec;
@@ -81,13 +81,12 @@ use rutile_schema::model::{
 use rutile_types::geometry::SpatialSystems;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
 
 const VERSION_KEY: &[u8] = b"m/v";
-/// Follows the number in the record of the schema version. Incompatible releases expect a plain number, so they can
-/// neither start nor reload the schema, and their error message quotes this text.
+/// Follows the number in the record of the schema version. Releases before 0.5.0 expect a plain number, so they cannot
+/// start, and their error message quotes this text.
 const VERSION_SUFFIX: &str = " (needs Rutile 0.5 or later)";
 const LAST_ID_KEY: &[u8] = b"m/n";
 const BINDINGS_KEY: &[u8] = b"m/b";
@@ -99,6 +98,8 @@ pub const RSA_KEY: &[u8] = b"m/w";
 const DATABASE_PREFIX: &[u8] = b"m/d";
 const TABLE_PREFIX: &[u8] = b"m/t";
 const PROGRAM_PREFIX: &[u8] = b"m/r";
+/// Release 0.4 started some records of tables with one of these markers. A backup that 0.5.0 wrote can contain them.
+const OLD_MARKERS: [&[u8]; 2] = [b"triggers:", b"gated:"];
 const DROPPED_PREFIX: &[u8] = b"m/g";
 const SCHEMA_DIFF_PREFIX: &[u8] = b"m/c";
 const JOB_PREFIX: &[u8] = b"m/j";
@@ -152,8 +153,7 @@ pub struct DroppedTable {
     /// The dropped index, or `None` if the whole table was dropped.
     #[serde(default)]
     pub index: Option<i64>,
-    /// The schema version that dropped it. Release 0.4 does not write it.
-    #[serde(default)]
+    /// The schema version that dropped it.
     pub version: i64,
     #[serde(default)]
     pub deletion: Deletion,
@@ -161,9 +161,6 @@ pub struct DroppedTable {
     /// before its destruction begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commits: Option<Vec<(u64, u64)>>,
-    /// The definition of a recoverable table. Only release 0.4 writes it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub definition: Option<DroppedDefinition>,
 }
 
 /// The state of a deletion. The record remains until the GC safe point has passed the drop, so that readers of the past
@@ -181,27 +178,10 @@ pub enum Deletion {
     Destroyed,
 }
 
-/// The definition of a table at the time it was dropped.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct DroppedDefinition {
-    /// Name of the table's database.
-    pub database: String,
-    pub table: Arc<TableInfo>,
-    /// The schema version that dropped it.
-    pub version: i64,
-}
-
 impl DroppedTable {
     /// Creates a record for data that cannot be recovered.
     pub fn garbage(table: TableId, index: Option<i64>) -> DroppedTable {
-        DroppedTable {
-            table,
-            index,
-            version: 0,
-            deletion: Deletion::Scheduled,
-            commits: None,
-            definition: None,
-        }
+        DroppedTable { table, index, version: 0, deletion: Deletion::Scheduled, commits: None }
     }
 
     /// Returns the prefix of the keys to delete: `t table_id [_i index_id]`.
@@ -228,6 +208,9 @@ pub fn table_key(database: DatabaseId, table: TableId) -> Vec<u8> {
 }
 
 fn decode_table(key: &[u8], value: &[u8]) -> Result<TableInfo> {
+    if OLD_MARKERS.iter().any(|marker| value.starts_with(marker)) {
+        return Err(Error::OldData { subject: "The definition of a table".to_owned() });
+    }
     decode(key, value).map(TableInfo::shared)
 }
 
@@ -245,28 +228,20 @@ fn number(key: &[u8], value: Option<Bytes>) -> Result<i64> {
     }
 }
 
-/// Decodes the record of the schema version, which may have been written by an earlier release.
-fn decode_version(record: Option<Bytes>) -> Result<i64> {
-    let text = record.as_deref().and_then(|record| serde_json::from_slice::<&str>(record).ok());
-    let version = text.and_then(|text| text.strip_suffix(VERSION_SUFFIX)?.parse().ok());
-    version.map_or_else(|| number(VERSION_KEY, record), Ok)
+fn old_cluster() -> Error {
+    Error::OldData { subject: "This cluster".to_owned() }
 }
 
-/// Rewrites the record of the schema version if an incompatible release could still read it.
-///
-/// # Errors
-///
-/// Fails if the record cannot be read or written.
-pub(crate) async fn upgrade_version_record(client: &Client) -> Result<()> {
-    let record = client.snapshot(Timestamp::MAX).get(VERSION_KEY).await?;
-    if number(VERSION_KEY, record).is_err() {
-        return Ok(());
+/// Decodes the record of the schema version. A new cluster has no record, and the version 0.
+fn decode_version(record: Option<Bytes>) -> Result<i64> {
+    let Some(record) = record else { return Ok(0) };
+    let text = serde_json::from_slice::<&str>(&record).ok();
+    if let Some(version) = text.and_then(|text| text.strip_suffix(VERSION_SUFFIX)?.parse().ok()) {
+        return Ok(version);
     }
-    let upgrade = |record: Value| match record.as_i64() {
-        Some(version) => Value::from(format!("{version}{VERSION_SUFFIX}")),
-        None => record,
-    };
-    update(client, VERSION_KEY, |record: Option<Value>| record.map(upgrade)).await
+    // Releases before 0.5.0 stored a plain number. Anything else is corrupt.
+    decode::<i64>(VERSION_KEY, &record)?;
+    Err(old_cluster())
 }
 
 /// Reads only the schema version. Servers poll it to detect changes, without needing a timestamp.
@@ -436,7 +411,7 @@ pub fn accounts<'a>(
 ) -> BoxFuture<'a, Result<Arc<AccountSet>>> {
     Box::pin(async move {
         let version = number(ACCOUNTS_VERSION_KEY, snapshot.get(ACCOUNTS_VERSION_KEY).await?)?;
-        // Early releases did not record an accounts version.
+        // The version is 0 until an account has been stored.
         if version > 0 && version == cached.version() {
             return Ok(Arc::clone(cached));
         }

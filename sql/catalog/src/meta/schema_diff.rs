@@ -31,7 +31,6 @@ pub struct SchemaDiff {
     tables: BTreeSet<(i64, i64)>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     programs: BTreeSet<ProgramKey>,
-    /// Releases up to 0.4 do not record these.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) accounts: BTreeSet<AccountName>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

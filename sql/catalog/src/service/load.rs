@@ -68,6 +68,7 @@ impl Catalog {
                     schema.with_variables(meta::variables(snapshot).await?)
                 }
             };
+            schema.check_table_forms()?;
             if diff.as_ref().is_none_or(|diff| diff.bindings) {
                 schema = schema.with_bindings(meta::bindings(snapshot).await?);
             }
@@ -109,6 +110,7 @@ impl Catalog {
         let cached = self.snapshot();
         let mut reservation = memory.reserve();
         let schema = self.derive(&cached, snapshot, Reader::Client, &mut reservation).await?;
+        schema.check_table_forms()?;
         Ok(schema.with_reservation(reservation))
     }
 
@@ -126,6 +128,7 @@ impl Catalog {
         let current = self.snapshot();
         let mut reservation = memory.reserve();
         let schema = self.derive(&current, snapshot, Reader::Client, &mut reservation).await?;
+        schema.check_table_forms()?;
         if schema.version() == current.version()
             && current.tables_with(TableKey::Changing).all(|(_, table)| table.access() == TableAccess::All)
         {

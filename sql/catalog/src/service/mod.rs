@@ -14,7 +14,6 @@ mod lease_thread;
 pub mod leased_locks;
 mod load;
 mod older_users;
-pub mod release;
 mod retained;
 pub mod system_zone;
 pub mod upgrade;

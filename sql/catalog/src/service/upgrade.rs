@@ -18,6 +18,7 @@ use rutile_net::release::UpgradeState;
 use rutile_proto::release::Release;
 
 use super::system_zone;
+use crate::meta;
 
 const KEY: &[u8] = b"m/V";
 const FIRST_RELEASE_KEY: &[u8] = b"m/F";
@@ -25,6 +26,17 @@ const FIRST_RELEASE_KEY: &[u8] = b"m/F";
 const PD_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const CONFLICTS_MAX: u32 = 10;
+
+/// Checks that release 0.5.0 or a later one has created the catalog, if there is one. It writes nothing.
+///
+/// # Errors
+///
+/// Returns `OldData` if an earlier release has created the catalog, even if 0.5.0 has upgraded it since. Also fails if the
+/// catalog cannot be read.
+pub async fn check_origin(client: &Client) -> Result<()> {
+    let snapshot = client.snapshot(client.timestamp().await?);
+    meta::name_case::read(&snapshot).await.map(drop)
+}
 
 /// Reads the release that is enabled for the SQL servers.
 ///
@@ -93,7 +105,7 @@ pub(super) async fn admit(client: &Client) -> Result<()> {
     adopt(enabled)
 }
 
-/// Returns the state of the SQL servers alone. Those of releases before 0.5 have no endpoint, and cannot return.
+/// Returns the state of the SQL servers alone.
 async fn state_of_servers(snapshot: &Snapshot) -> Result<UpgradeState> {
     let mut processes = Vec::new();
     for (_, entry) in registry::servers(snapshot).await? {
@@ -171,6 +183,8 @@ pub async fn finalize(client: &Client) -> Result<UpgradeState> {
     if target == state.enabled {
         return Ok(state);
     }
+    // The data of an old cluster can only be dumped with 0.5.0, so the way back must stay open.
+    check_origin(client).await?;
     check_upgraded(&state, target)?;
     system_zone::check_agreement(client).await?;
     if !client.is_on_tikv() {

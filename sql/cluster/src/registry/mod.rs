@@ -38,7 +38,7 @@ pub struct ServerEntry {
     /// The oldest versions in use, per table.
     #[serde(default)]
     pub in_use: VersionsInUse,
-    /// The server's release. Releases up to 0.2.0 do not write it.
+    /// The server's release.
     #[serde(default)]
     pub release: Option<String>,
     /// The server's liveness lease. There is none on TiKV.
@@ -50,7 +50,7 @@ pub struct ServerEntry {
     /// The metadata locks that concern other servers.
     #[serde(default)]
     pub locks: crate::metadata_lock::ServerLocks,
-    /// The server's RPC endpoint. Releases up to 0.4 do not write it.
+    /// The server's RPC endpoint.
     #[serde(default)]
     pub endpoint: Option<endpoint::PeerEndpoint>,
     /// Whether the server's system clock is so far off that object stores may refuse its signatures.

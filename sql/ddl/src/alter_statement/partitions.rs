@@ -296,7 +296,6 @@ fn check_exchangeable(
     if columns(table) != columns(other)
         || indexes(table) != indexes(other)
         || table.engine() != other.engine()
-        || table.has_old_letter_case != other.has_old_letter_case
     {
         return Err(Error::TablesDifferentMetadata);
     }

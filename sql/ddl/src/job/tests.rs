@@ -10,10 +10,9 @@ use rutile_cluster::schema_use::{OlderUsers, SchemaUsers};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
 use rutile_parser::parse_one;
-use rutile_planner::binder;
 use rutile_schema::model::job::{JobStage, JobWork};
 use rutile_schema::model::{ColumnDefault, ColumnId, IndexId, TableId, TableInfo};
-use rutile_types::{Collation, Datum};
+use rutile_types::Collation;
 
 use super::stages::{self, definition, has_work};
 use crate::alter;
@@ -46,32 +45,6 @@ fn work(create: &str, alter: &str) -> JobWork {
         statement: None,
         is_logged: false,
         interruptions: Default::default(),
-    }
-}
-
-/// Rows, index entries and queries must agree on what LOWER returns, whichever release has created the table.
-#[test]
-fn tables_of_old_releases_keep_their_letter_case() {
-    let reload = |table: &TableInfo, is_old: bool| -> Arc<TableInfo> {
-        let mut record = serde_json::to_value(table).expect("JSON");
-        if is_old {
-            record.as_object_mut().expect("an object").remove("has_old_letter_case");
-        }
-        Arc::new(serde_json::from_value::<TableInfo>(record).expect("a table").shared())
-    };
-    let created = work("CREATE TABLE t (s VARCHAR(9), KEY k ((LOWER(s))))", "ALTER TABLE t DROP KEY k");
-    assert!(!reload(&created.target, true).has_old_letter_case);
-    for (is_old, lower) in [(true, "İ"), (false, "i")] {
-        let table = reload(&reload(&created.old, is_old), false);
-        let ctx = test_context::context(std::slice::from_ref(&table));
-        let rules = binder::bind_rules(&table, ctx.bind_context(&[])).expect("rules");
-        let stored = rules.generated[0].1.eval_row(&ctx.eval, &[Datum::from("İ"), Datum::Null]);
-        assert_eq!(stored.expect("a value"), Datum::from(lower));
-
-        let sql = "SELECT s FROM t FORCE INDEX (k) WHERE LOWER(s) = LOWER('İ')";
-        let query = parse_one(sql.as_bytes(), ParseOptions::default()).expect(sql).statement;
-        let plan = binder::plan(&query, 0, ctx.bind_context(&[])).expect("a plan");
-        assert!(!plan.has_full_scan());
     }
 }
 

@@ -92,7 +92,7 @@ impl Instance {
     }
 
     /// Makes the changes to the stored variables that await the start of a server: the values of SET PERSIST_ONLY,
-    /// a configured `partial_revokes`, a missing time zone, and the settings that release 0.4 stored with the binary log.
+    /// a configured `partial_revokes`, and a missing time zone.
     ///
     /// # Errors
     ///
@@ -100,21 +100,12 @@ impl Instance {
     pub fn activate_stored_variables(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let stored = Arc::clone(self.catalog.snapshot().variables());
-            let legacy = match stored.revision {
-                0 => self.binlog.legacy_settings().await?,
-                _ => binlog::Settings::default(),
-            };
             let activates = !self.config.ignore_stored_variables && !stored.pending.is_empty();
             let is_complete = !self.lacks_partial_revokes(&stored) && !system_zone::is_missing(&stored);
-            if !activates && is_complete && legacy == binlog::Settings::default() {
+            if !activates && is_complete {
                 return Ok(());
             }
             let changed = self.catalog.change_variables(|stored| {
-                for name in binlog::Settings::VARIABLES {
-                    if let (1, Some(value)) = (stored.revision, legacy.get(name)) {
-                        stored.set(name, Some(value.to_string()));
-                    }
-                }
                 if activates {
                     if self.catalog.snapshot().accounts().has_restrictions() {
                         stored.pending.retain(|pending| pending.name != PARTIAL_REVOKES);

@@ -35,7 +35,6 @@ pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
     let eval = with_default_collation(ctx.eval);
     let mut binder = Binder::new(BindContext { eval: &eval, ..ctx }, 0);
     binder.definition_columns = &table.columns;
-    binder.has_old_letter_case = table.has_old_letter_case;
     let row = row_scope(written_columns(&table.columns))?;
     let mut rules = RowRules { router: super::bind_router(table, ctx)?, ..RowRules::default() };
     ctx.eval.interruptible(|| {
@@ -129,7 +128,6 @@ impl Binder<'_> {
         let eval = with_default_collation(self.ctx.eval);
         let mut binder = Binder::new(BindContext { eval: &eval, ..self.ctx }, 0);
         binder.definition_columns = self.definition_columns;
-        binder.has_old_letter_case = self.has_old_letter_case;
         binder.properties = self.properties;
         let bound = binder.bind_text(text, &row_scope(columns)?)?;
         self.properties = binder.properties;

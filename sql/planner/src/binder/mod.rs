@@ -370,8 +370,6 @@ pub(crate) struct Binder<'a> {
     allows_missing_definer: bool,
     /// Whether ONLY_FULL_GROUP_BY applies. It does when a view is used, but not when it is defined, described or locked.
     checks_grouping: bool,
-    /// Whether this or an enclosing query reads a table with `TableInfo::has_old_letter_case`.
-    has_old_letter_case: bool,
     /// The tables referenced so far, with the privileges needed on them.
     uses: uses::UseRecorder,
     /// The calls of stored functions so far.
@@ -446,7 +444,6 @@ impl<'a> Binder<'a> {
             view_targets: view::ViewTargets::default(),
             allows_missing_definer: false,
             checks_grouping: ctx.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY),
-            has_old_letter_case: false,
             uses: uses::UseRecorder::default(),
             routines: Vec::new(),
             key_slots: Vec::new(),

@@ -30,8 +30,7 @@ pub struct IndexInfo {
     /// support the key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub generated: bool,
-    /// Whether all columns of a non-integer primary key can be read from the entries. It is false for an index
-    /// that was created before release 0.3, or on TiKV before 0.5.
+    /// Whether all columns of a non-integer primary key can be read from the entries. CREATE TABLE and ADD INDEX set it.
     #[serde(default)]
     pub covers_primary_key: bool,
     pub state: SchemaState,

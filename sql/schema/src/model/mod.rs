@@ -13,6 +13,7 @@ pub mod job;
 pub mod lock;
 mod logged_statement;
 mod objects;
+mod old_form;
 pub mod partition;
 pub mod program;
 pub mod references;
@@ -231,20 +232,14 @@ pub struct TableInfo {
     /// The triggers. Those for the same occasion fire in this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub triggers: Vec<Arc<StoredProgram>>,
-    /// Whether generated columns hold results of UPPER or LOWER with the case mapping of releases before 0.5. The table's
-    /// expressions and the queries on it keep that mapping, so that they agree with the stored values.
-    #[serde(default = "is_from_old_release")]
+    /// Marks a table in an [old form](old_form), which is refused. It is false in every table that is in use, but must
+    /// be written nevertheless, because release 0.5.0 takes a missing field for true.
+    #[serde(default = "old_form::unrecorded_letter_case")]
     pub has_old_letter_case: bool,
     /// Whether a MySQL replica may have added or dropped columns instantly. It must then rebuild the table before an
     /// EXCHANGE PARTITION.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_instant_columns: bool,
-}
-
-/// Only the records of releases before 0.5 lack [`TableInfo::has_old_letter_case`]. [`TableInfo::shared`] clears it where
-/// nothing depends on it.
-fn is_from_old_release() -> bool {
-    true
 }
 
 /// A multi-step change of a table. A table has at most one, run by one server.
@@ -439,8 +434,8 @@ pub struct ColumnInfo {
     pub default: ColumnDefault,
     /// The value of rows written before the column existed: `Null` or `Value`.
     pub origin_default: ColumnDefault,
-    /// The instant of a constant TIMESTAMP `default`, as a packed UTC time. Without it, as in columns created
-    /// by release 0.2, the constant is local time in each session that uses it.
+    /// The instant of a constant TIMESTAMP `default`, as a packed UTC time. Without it, the constant is local time in
+    /// each session that uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub utc_default: Option<u64>,
     /// The instant of a TIMESTAMP `origin_default`, in the form of `utc_default`.
@@ -582,14 +577,6 @@ pub struct GeneratedColumn {
     /// The expression's source text.
     pub expr: String,
     pub stored: bool,
-}
-
-impl GeneratedColumn {
-    /// Returns whether the expression may call UPPER or LOWER.
-    fn changes_case(&self) -> bool {
-        let text = self.expr.to_ascii_lowercase().replace(char::is_whitespace, "");
-        ["upper(", "lower(", "ucase(", "lcase("].iter().any(|call| text.contains(call))
-    }
 }
 
 /// The change that a statement made to a table's counts.

@@ -129,9 +129,8 @@ impl TableInfo {
         self.foreign_keys.shrink_to_fit();
         self.checks.shrink_to_fit();
         self.options.shrink_to_fit();
-        let mut generated = self.columns.iter().filter_map(|column| column.generated.as_ref());
-        self.has_old_letter_case =
-            self.has_old_letter_case && generated.any(|generated| generated.changes_case());
+        // A generated column that is added later must not turn the table into an old form.
+        self.has_old_letter_case = self.is_in_old_form();
         self
     }
 }

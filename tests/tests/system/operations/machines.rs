@@ -192,7 +192,7 @@ impl TlsCluster {
     }
 
     /// Starts a cluster from the executable of another release, if one is given. Such a cluster has no backup
-    /// directory, because release 0.2 does not know that setting.
+    /// directory.
     pub fn start_release(count: usize, executable: Option<&Path>) -> Result<TlsCluster> {
         let permit = Permit::acquire(Weight::Cluster);
         let shell = Shell::new()?;
@@ -200,7 +200,7 @@ impl TlsCluster {
         let store = "[gc]\npoll-interval = '500ms'\n[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'";
         std::fs::write(shell.path("kv.toml"), store)?;
         let server = match executable {
-            // The old release knows only this spelling, which the new one must accept after the upgrade.
+            // Release 0.5.0 accepts this former spelling, so the new release must accept it after the upgrade.
             Some(_) => "gc_life_time_seconds = 8".to_owned(),
             None => format!("gc-life-time = '8s'\nbackup-dir = '{}'", shell.path("backups")),
         };

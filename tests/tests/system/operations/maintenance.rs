@@ -142,21 +142,12 @@ fn data_and_backups_of_past_releases_open() -> Result<()> {
             "mysql --no-defaults -h127.0.0.1 -P{port} -uclerk -pclerk shop -Ne '{rows}' | sha256sum | cmp - rows.sha256"
         );
         shell.run(&compare)?;
-        // Data keeps the default of the release that created it.
-        let ignores_case = (1..5).any(|minor| archive.ends_with(&format!("/0.{minor}.0.tar.xz")));
-        let (table, setting) = if ignores_case { ("SHOP.Item", "2") } else { ("shop.item", "0") };
-        ensure!(sql(port, &format!("SELECT @@lower_case_table_names FROM {table} LIMIT 1"))? == setting);
+        ensure!(sql(port, "SELECT @@lower_case_table_names")? == "0");
         sql(port, "USE shop; INSERT INTO item (name) VALUES ('new'); ADMIN CHECK TABLE item, note, sale")?;
-        if shell.dir().join("backup").exists() {
-            sql(
-                port,
-                &format!(
-                    "DROP DATABASE shop; RESTORE DATABASE shop FROM 'file://{}' ENCRYPTION_PASSWORD = 'old'",
-                    shell.path("backup")
-                ),
-            )?;
-            shell.run(&compare)?;
-        }
+        let backup = shell.path("backup");
+        let restore = format!("RESTORE DATABASE shop FROM 'file://{backup}' ENCRYPTION_PASSWORD = 'old'");
+        sql(port, &format!("DROP DATABASE shop; {restore}"))?;
+        shell.run(&compare)?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use rutile_tests::process::{Playground, SqlServer};
 
-use super::machines::{Shell, expect_contains, expect_failure, source, sql};
+use super::machines::{Shell, expect_contains, expect_failure, sql};
 
 const SETTING: &str = "SELECT @@lower_case_table_names";
 
@@ -73,17 +73,4 @@ fn restores_and_imports_merge_nothing() -> Result<()> {
     overridden("--table Shop.Users --as Copy.First")?;
     ensure!(sql(to, "SHOW TABLES IN copy; TABLE COPY.FIRST")? == "first\n1");
     Ok(())
-}
-
-#[test]
-fn backups_of_release_0_4_count_as_2() -> Result<()> {
-    let shell = Shell::new()?;
-    let db = Playground::start()?;
-    shell.run(&format!("tar xf {} && echo old >key", source("tests/releases/0.4.0.tar.xz").display()))?;
-    let backup = "file://$PWD/backup --database shop --encryption-password-file key";
-    let restore = format!("rutile restore {backup} --server 127.0.0.1:{}", db.ports.sql);
-    expect_failure(shell.run(&restore), "created with --lower-case-table-names 2")?;
-    shell.run(&format!("{restore} --ignore-lower-case-table-names"))?;
-    ensure!(sql(db.ports.sql, "SELECT COUNT(*) > 0 FROM shop.item")? == "1");
-    expect_contains(&shell.run(&format!("rutile backup verify {backup}"))?, "is good")
 }

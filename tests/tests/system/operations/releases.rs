@@ -26,7 +26,6 @@ fn paused_jobs_statistics_bindings_and_backups_of_past_releases_work() -> Result
         let compare =
             |script: &str, expected: &str| format!("{mysql} -uroot <{releases}/{script} | diff - {expected}");
 
-        // The histograms are found only through the summaries that the server has added to the old analyses.
         shell.wait(&compare("depot-metadata.sql", "metadata.txt"))?;
         ensure!(
             shell.run(&format!("{mysql} -uporter -pporter -e 'SELECT COUNT(*) FROM depot.event'"))? == "5000"

@@ -246,32 +246,21 @@ fn char_length(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(char_count(&args[0]) as i64))
 }
 
-/// Makes a call of UPPER or LOWER use the mapping of releases before 0.5, which a second argument indicates. Returns
-/// other expressions unchanged.
-#[must_use]
-pub fn with_old_letter_case(mut expr: Expr) -> Expr {
-    if let Expr::Call(call) = &mut expr
-        && matches!(call.func.name, "upper" | "lower")
-    {
-        call.args.push(Expr::int(0));
-    }
-    expr
-}
-
-fn change_case(scope: &CallContext<'_>, args: &[Datum], case: LetterCase) -> Datum {
+fn change_case(scope: &CallContext<'_>, args: &[Datum], case: LetterCase) -> Result<Datum> {
     match args {
-        [Datum::String(text)] => Datum::String(scope.return_type().collation.change_case(text, case)),
-        [Datum::String(text), _] => Datum::String(case.change_by_unicode(text)),
-        _ => args[0].clone(),
+        [Datum::String(text)] => Ok(Datum::String(scope.return_type().collation.change_case(text, case))),
+        [other] => Ok(other.clone()),
+        // In a store plan of release 0.5.0, a second argument asks for the case mapping of earlier releases.
+        _ => Err(Error::OldData { subject: "A table of this statement".to_owned() }),
     }
 }
 
 fn upper(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(change_case(scope, args, LetterCase::Upper))
+    change_case(scope, args, LetterCase::Upper)
 }
 
 fn lower(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(change_case(scope, args, LetterCase::Lower))
+    change_case(scope, args, LetterCase::Lower)
 }
 
 fn left(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -577,7 +577,6 @@ impl Binder<'_> {
             Err(Error::WrongParamCount { .. }) => {
                 Err(Error::WrongParamCount { function: function.name.clone() })
             }
-            Ok(call) if self.has_old_letter_case => Ok(rutile_expr::func::string::with_old_letter_case(call)),
             other => other,
         }
     }

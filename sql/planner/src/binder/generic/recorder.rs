@@ -184,7 +184,6 @@ impl Binder<'_> {
             Err(site) => {
                 let mut binder = Binder::new(self.ctx, 0);
                 binder.site_operands = &site.operands;
-                binder.has_old_letter_case = self.has_old_letter_case;
                 let bound = binder.bind_expr(&site_template(expr, None), names)?;
                 positions(&site.template).into_iter().for_each(|position| self.pin(Some(position)));
                 Ok(Some(bound))
@@ -259,7 +258,6 @@ impl Binder<'_> {
     fn record_site(&mut self, site: Site) -> std::result::Result<Expr, Box<Site>> {
         let ctx = self.ctx;
         let mut site = Box::new(site);
-        site.has_old_letter_case = self.has_old_letter_case;
         let Some(recorder) = &mut self.recorder else { return Err(site) };
         let text = recorder.text;
         let eval = ctx.eval;

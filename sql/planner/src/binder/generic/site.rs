@@ -52,8 +52,6 @@ pub(super) struct Site {
     pub(super) keeps_length: bool,
     /// Whether the site is an IN list of rows that is padded with its last row.
     pub(super) pads_rows: bool,
-    /// `Binder::has_old_letter_case` at the site.
-    pub(super) has_old_letter_case: bool,
     pub(super) bound: BoundSite,
     /// The arguments that go to the slots without being bound, in the executions in which they are plain.
     pub(super) plain: Option<PlainLiterals>,
@@ -80,17 +78,7 @@ impl Site {
     pub(super) fn new(template: ast::Expr, operands: Vec<Expr>, assigned: Option<FieldType>) -> Site {
         let bound = BoundSite { expr: Expr::null(), constants: Vec::new() };
         let keeps_length = false;
-        Site {
-            template,
-            operands,
-            assigned,
-            keeps_length,
-            pads_rows: false,
-            has_old_letter_case: false,
-            bound,
-            plain: None,
-            first: None,
-        }
+        Site { template, operands, assigned, keeps_length, pads_rows: false, bound, plain: None, first: None }
     }
 
     /// Binds the site, and appends the contents of its slots to `values`, whose first element is that of the
@@ -107,7 +95,6 @@ impl Site {
         }
         let mut binder = Binder::new(ctx, 0);
         binder.site_operands = &self.operands;
-        binder.has_old_letter_case = self.has_old_letter_case;
         let chain = Rc::new(ScopeChain::default());
         let mut names = ExprScope::new(&chain, Clause::Values);
         let mut expr = match &self.assigned {

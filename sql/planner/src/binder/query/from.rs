@@ -260,11 +260,9 @@ impl Binder<'_> {
         let offsets: Vec<usize> = table.read_columns().map(|(offset, _)| offset).collect();
         let columns: Vec<OutputColumn> =
             offsets.iter().map(|&offset| self.table_column(db, table, alias, offset)).collect();
-        let had_old_letter_case = std::mem::replace(&mut self.has_old_letter_case, table.has_old_letter_case);
         let computed = self.indexed_generated_columns(table, &offsets, &columns);
         let may_write = self.purpose == ScanPurpose::Modify && as_of.is_none();
         let session_columns = self.session_columns(table, &offsets, &columns, may_write);
-        self.has_old_letter_case |= had_old_letter_case;
         let reference = self.uses.add(db, table);
         self.uses.set_as_of(reference, as_of.clone());
         LogicalScan {

@@ -401,10 +401,7 @@ impl Binder<'_> {
         let purpose = std::mem::replace(&mut self.purpose, ScanPurpose::Read);
         let collects = names.aggregates.is_some() && !names.in_aggregate;
         let saved = names.chain.aggregates.replace(collects.then(Vec::new));
-        // Equal expressions of the enclosing query must stay equal, whether they are bound before or after this.
-        let has_old_letter_case = self.has_old_letter_case;
         let plan = self.bind_query(query, Some(names.chain));
-        self.has_old_letter_case = has_old_letter_case;
         let outer_aggregates = names.chain.aggregates.replace(saved);
         if let Some(aggregates) = &mut names.aggregates {
             aggregates.calls.extend(outer_aggregates.into_iter().flatten());

@@ -24,16 +24,6 @@ pub enum LetterCase {
 }
 
 impl LetterCase {
-    /// Converts text as releases before 0.5 did in every collation: by Unicode's mappings to a single character.
-    #[must_use]
-    pub fn change_by_unicode(self, text: &str) -> String {
-        self.change(text, true, |c| match self {
-            LetterCase::Upper if c.to_uppercase().len() == 1 => c.to_uppercase().next().unwrap_or(c),
-            LetterCase::Lower if c.to_lowercase().len() == 1 => c.to_lowercase().next().unwrap_or(c),
-            _ => c,
-        })
-    }
-
     fn change(self, text: &str, has_plain_ascii: bool, map: impl Fn(char) -> char) -> String {
         let mut changed = String::with_capacity(text.len());
         let mut rest = text;
