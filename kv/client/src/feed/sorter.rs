@@ -1,19 +1,22 @@
-//! An external sorter for the changes that a feed has received but not yet returned.
+//! Sorts the changes that a feed has received but not yet returned.
 //!
-//! Changes that do not fit in memory go to sorted runs in spill files. A run stores each change as two records, its
-//! position and then its values, so that a merge holds only one key per run in memory. A record is a length, a CRC32 and
-//! a partial `FeedChange`. A file is deleted when all its runs have been read.
+//! Changes that do not fit in memory go to [sorted runs](rutile_runs). Many runs share a spill file, which is deleted when
+//! all of them have been read. The key of a record is the position of its change, and its payload is a `FeedChange` that
+//! has only the values.
+//!
+//! The merge holds the current block of every run. A large change therefore gets a block of its own, and is preceded by a
+//! *placeholder*, a record with the same key and no payload. A run waits at the placeholder until it is the change's turn.
 
-use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::io;
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use rutile_base::Reservation;
-use rutile_base::spill::{SpillFile, SpillReader};
+use rutile_base::spill::SpillFile;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::FeedChange;
+use rutile_runs::{Cursor, Merge, RunWriter, Source};
 
 /// Size at which a batch ends.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -21,13 +24,13 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const RUNS_MAX: usize = if cfg!(test) { 8 } else { 1024 };
 /// Size from which a file takes no further runs.
 const FILE_BYTES_MAX: u64 = if cfg!(test) { 1 << 10 } else { 256 << 20 };
-const READ_BUFFER_BYTES: usize = 16 << 10;
-const WRITE_BUFFER_BYTES: usize = 256 << 10;
+/// Size of the blocks of a run, and the size of values from which a change is large.
+const BLOCK_BYTES: usize = 8 << 10;
+/// The sequence numbers of the two kinds of records.
+const CHANGE: u64 = 0;
+const PLACEHOLDER: u64 = 1;
 /// Number of changes for which an empty sorter keeps room.
 const IDLE_CAPACITY_MAX: usize = 4096;
-
-/// The unread part of a run.
-type Run = BufReader<io::Take<SpillReader>>;
 
 type Order = (u64, u64, Bytes);
 
@@ -45,24 +48,34 @@ fn sort_descending(changes: &mut [FeedChange]) {
         .sort_unstable_by(|a, b| (b.commit_ts, b.start_ts, &b.key).cmp(&(a.commit_ts, a.start_ts, &a.key)));
 }
 
-fn write_record(out: &mut impl Write, change: &FeedChange) -> io::Result<()> {
-    let encoded = change.encode_to_vec();
-    out.write_all(&(encoded.len() as u32).to_le_bytes())?;
-    out.write_all(&crc32fast::hash(&encoded).to_le_bytes())?;
-    out.write_all(&encoded)
+/// Splits the key of a record into the commit timestamp, the start timestamp and the key of its change.
+fn parse_position(mut position: &[u8]) -> (u64, u64, &[u8]) {
+    let commit_ts = position.get_u64();
+    let start_ts = position.get_u64();
+    (commit_ts, start_ts, position)
 }
 
-fn read_record(run: &mut Run) -> io::Result<FeedChange> {
-    let mut len = [0u8; 4];
-    let mut checksum = [0u8; 4];
-    run.read_exact(&mut len)?;
-    run.read_exact(&mut checksum)?;
-    let mut encoded = vec![0u8; u32::from_le_bytes(len) as usize];
-    run.read_exact(&mut encoded)?;
-    if crc32fast::hash(&encoded) != u32::from_le_bytes(checksum) {
-        return Err(io::Error::other("a record has a wrong checksum"));
+/// Adds a change to a run. `position` is a buffer for the key of the record.
+fn write_change(writer: &mut RunWriter, change: FeedChange, position: &mut Vec<u8>) -> io::Result<()> {
+    position.clear();
+    position.put_u64(change.commit_ts);
+    position.put_u64(change.start_ts);
+    position.extend_from_slice(&change.key);
+    let values = FeedChange { value: change.value, old_value: change.old_value, ..FeedChange::default() };
+    if values.encoded_len() >= BLOCK_BYTES {
+        writer.add(position, PLACEHOLDER, |_| ());
+        writer.end_block();
     }
-    FeedChange::decode(Bytes::from(encoded)).map_err(io::Error::other)
+    writer.add(position, CHANGE, |out| values.encode(out).expect("a vector grows as needed"));
+    writer.write_blocks()
+}
+
+/// Returns the change at a cursor, or `None` for a placeholder. The change is a copy, so it keeps no block in memory.
+fn read_change(cursor: &Cursor) -> io::Result<Option<FeedChange>> {
+    let Some(entry) = cursor.current().filter(|entry| entry.seq == CHANGE) else { return Ok(None) };
+    let (commit_ts, start_ts, key) = parse_position(entry.key);
+    let values = FeedChange::decode(Bytes::copy_from_slice(entry.payload)).map_err(io::Error::other)?;
+    Ok(Some(FeedChange { key: Bytes::copy_from_slice(key), start_ts, commit_ts, ..values }))
 }
 
 /// Sorts changes by `(commit_ts, start_ts, key)` and removes duplicates. Its methods may block on files. After an error
@@ -76,9 +89,8 @@ pub(super) struct Sorter {
     reservation: Reservation,
     /// Whether the memory budget has asked for a spill.
     must_spill: bool,
-    /// The unfinished runs, by the position of their next change and their number.
-    runs: BTreeMap<(Order, u64), Run>,
-    last_run_number: u64,
+    /// The unread parts of the runs.
+    runs: Merge<Cursor>,
     /// The file of the last run.
     file: Weak<SpillFile>,
     /// The position of the last change that was returned.
@@ -94,8 +106,7 @@ impl Sorter {
             bytes: 0,
             reservation: Reservation::in_process(),
             must_spill: false,
-            runs: BTreeMap::new(),
-            last_run_number: 0,
+            runs: Merge::new(0),
             file: Weak::new(),
             returned: None,
         }
@@ -110,7 +121,7 @@ impl Sorter {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.memory.is_empty() && self.runs.is_empty()
+        self.memory.is_empty() && self.runs.source_count() == 0
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -119,7 +130,7 @@ impl Sorter {
 
     /// Returns whether the sorter has files, needs one, or has more than one batch to sort.
     pub(super) fn may_block(&self) -> bool {
-        !self.runs.is_empty() || self.is_full() || self.bytes > BATCH_BYTES_MAX
+        self.runs.source_count() > 0 || self.is_full() || self.bytes > BATCH_BYTES_MAX
     }
 
     /// Moves the changes from memory to a new run.
@@ -129,22 +140,20 @@ impl Sorter {
             _ => Arc::new(SpillFile::create()?),
         };
         self.file = Arc::downgrade(&file);
-        let start = file.len();
-        let mut out = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &*file);
-        let merges_runs = self.runs.len() >= RUNS_MAX;
-        let kept_runs = if merges_runs { BTreeMap::new() } else { std::mem::take(&mut self.runs) };
-        while let Some(FeedChange { key, value, old_value, start_ts, commit_ts }) =
-            self.pop(Timestamp::MAX)?
-        {
-            write_record(&mut out, &FeedChange { key, start_ts, commit_ts, ..FeedChange::default() })?;
-            write_record(&mut out, &FeedChange { value, old_value, ..FeedChange::default() })?;
+        let mut writer = RunWriter::new(BLOCK_BYTES, Some(file));
+        // The new run also takes the changes of the runs that are not set aside here.
+        let merges_runs = self.runs.source_count() >= RUNS_MAX;
+        let kept_runs =
+            if merges_runs { Merge::new(0) } else { std::mem::replace(&mut self.runs, Merge::new(0)) };
+        let mut position = Vec::new();
+        while let Some(change) = self.pop(Timestamp::MAX)? {
+            write_change(&mut writer, change, &mut position)?;
         }
-        out.flush()?;
+        let run = Arc::new(writer.finish()?);
         self.runs = kept_runs;
+        self.runs.add(run.scan()?);
         self.update_reservation();
-        self.last_run_number += 1;
-        let run = BufReader::with_capacity(READ_BUFFER_BYTES, file.reader(start).take(file.len() - start));
-        self.advance(self.last_run_number, run)
+        Ok(())
     }
 
     /// Removes the next batch of changes up to `until`. It is empty if there are none.
@@ -172,13 +181,12 @@ impl Sorter {
         self.must_spill = !self.reservation.resize_or_spill(self.bytes);
     }
 
-    /// Reads the position of a run's next change and keeps the run under it, unless the run has ended.
-    fn advance(&mut self, number: u64, mut run: Run) -> io::Result<()> {
-        if !run.fill_buf()?.is_empty() {
-            let position = order(&read_record(&mut run)?);
-            self.runs.insert((position, number), run);
-        }
-        Ok(())
+    /// Returns whether the first record of the runs is the first of all changes, and is not after `until`.
+    fn is_turn_of_runs(&self, until: Timestamp) -> bool {
+        let Some(position) = self.runs.first().and_then(Cursor::key) else { return false };
+        let in_runs = parse_position(position);
+        let in_memory = self.memory.last().map(|change| (change.commit_ts, change.start_ts, &change.key[..]));
+        in_runs.0 <= until.0 && in_memory.is_none_or(|in_memory| in_runs <= in_memory)
     }
 
     /// Removes the first change, unless it is after `until`.
@@ -186,13 +194,14 @@ impl Sorter {
         if !std::mem::replace(&mut self.is_sorted, true) {
             sort_descending(&mut self.memory);
         }
-        let is_in_run = self.runs.first_key_value().is_some_and(|((head, _), _)| {
-            head.0 <= until.0 && self.memory.last().is_none_or(|change| *head <= order(change))
-        });
-        if is_in_run && let Some((((commit_ts, start_ts, key), number), mut run)) = self.runs.pop_first() {
-            let FeedChange { value, old_value, .. } = read_record(&mut run)?;
-            self.advance(number, run)?;
-            return Ok(Some(FeedChange { key, value, old_value, start_ts, commit_ts }));
+        while self.is_turn_of_runs(until)
+            && let Some(cursor) = self.runs.first()
+        {
+            let change = read_change(cursor)?;
+            self.runs.next()?;
+            if change.is_some() {
+                return Ok(change);
+            }
         }
         let change = self.memory.pop_if(|change| change.commit_ts <= until.0);
         self.bytes -= change.as_ref().map_or(0, size_bytes);
@@ -222,7 +231,7 @@ mod tests {
             assert_eq!(sorter.reservation.bytes(), sorter.bytes);
             if sorter.is_full() {
                 sorter.spill().unwrap();
-                assert!(sorter.runs.len() <= RUNS_MAX && sorter.reservation.bytes() == 0);
+                assert!(sorter.runs.source_count() <= RUNS_MAX && sorter.reservation.bytes() == 0);
             }
         }
         assert_eq!(sorter.take(Timestamp(99)).unwrap(), (0..300).map(change).collect::<Vec<_>>());
@@ -230,6 +239,20 @@ mod tests {
         sorter.add(vec![change(1000), change(300)]);
         assert_eq!(sorter.take(Timestamp::MAX).unwrap(), (300..=1000).map(change).collect::<Vec<_>>());
         assert!(sorter.is_empty() && sorter.file.upgrade().is_none() && sorter.reservation.bytes() == 0);
+    }
+
+    #[test]
+    fn large_change_is_read_only_when_it_is_taken() {
+        let large = |n: u64| FeedChange { value: Some(vec![n as u8; 4 * BLOCK_BYTES].into()), ..change(n) };
+        let mut sorter = Sorter::new(0);
+        for changes in [vec![large(0), change(1), large(3)], vec![large(0), large(4)]] {
+            sorter.add(changes);
+            sorter.spill().unwrap();
+        }
+        assert_eq!(sorter.take(Timestamp(0)).unwrap(), [large(0), change(1)]);
+        assert_eq!(sorter.runs.first().and_then(Cursor::current).map(|entry| entry.seq), Some(PLACEHOLDER));
+        assert_eq!(sorter.take(Timestamp::MAX).unwrap(), [large(3), large(4)]);
+        assert!(sorter.is_empty());
     }
 
     #[test]

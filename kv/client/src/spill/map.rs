@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rutile_base::MemoryBudget;
 use rutile_proto::key::KeyRange;
 
-use super::run::RunWriter;
+use super::filter::FilteredWriter;
 use super::run_set::{Job, Merged, RunSet};
 use super::{MemoryCharge, Page, Record, SpillConfig, merge_pages, tree_page};
 use crate::error::Result;
@@ -185,7 +185,7 @@ impl<V: Record> SpillMap<V> {
         if self.memtable.is_empty() {
             return;
         }
-        let mut writer = RunWriter::new(config, self.memtable.len());
+        let mut writer = FilteredWriter::new(config, self.memtable.len());
         let seq = self.runs.end();
         for (key, value) in std::mem::take(&mut self.memtable) {
             writer.add(&key, seq, |out| value.encode(out));

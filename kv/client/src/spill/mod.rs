@@ -1,6 +1,6 @@
 //! Ordered maps that spill to local disk, as small log-structured merge trees (O'Neil et al., 1996).
 //!
-//! Writes go to a tree in memory, the *memtable*. A *flush* serializes it into an immutable sorted *run*, which is still
+//! Writes go to a tree in memory, the *memtable*. A *flush* serializes it into an immutable sorted [run](rutile_runs), which is still
 //! in memory. [Jobs](Job) then write runs to [spill files](rutile_base::spill) and merge them. A flush does no I/O and a
 //! job needs no access to the map, so an owner never holds a mutex while it writes, and a job that fails or is cancelled
 //! loses nothing.
@@ -19,12 +19,12 @@ use rutile_proto::key::KeyRange;
 
 use crate::error::Error;
 
+mod filter;
 mod map;
-mod run;
 mod run_set;
 
+pub(crate) use self::filter::FilteredWriter;
 pub use self::map::SpillMap;
-pub(crate) use self::run::RunWriter;
 pub(crate) use self::run_set::RunSet;
 pub use self::run_set::{Job, Merged};
 

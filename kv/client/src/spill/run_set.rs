@@ -10,8 +10,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use rutile_base::spill::SpillFile;
 use rutile_proto::key::KeyRange;
+use rutile_runs::{Cursor, Merge, Run, Source};
 
-use super::run::{Cursor, Filter, Run, RunWriter};
+use super::filter::{Filter, FilteredWriter};
 use super::{Page, SpillConfig, spill_error};
 use crate::error::{Error, Result};
 
@@ -19,8 +20,6 @@ use crate::error::{Error, Result};
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Size from which a payload fills most of its block.
 const LARGE_PAYLOAD_BYTES: usize = 64 << 10;
-/// Size of the writes of a merge.
-const WRITE_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Debug)]
 struct RunRef {
@@ -168,8 +167,8 @@ impl RunSet {
     }
 
     /// Adds a run whose sequence numbers lie from [`RunSet::end`] to just below `end`.
-    pub fn push(&mut self, writer: RunWriter, end: u64, config: &SpillConfig) {
-        let (run, filter) = writer.finish();
+    pub fn push(&mut self, writer: FilteredWriter, end: u64, config: &SpillConfig) {
+        let (run, filter) = writer.finish().expect("the run is in memory");
         let first = self.end();
         assert!(first < end, "a run covers at least one sequence number");
         self.failure.get_or_insert_default();
@@ -232,7 +231,7 @@ fn detach(payload: Bytes) -> Bytes {
 /// Visits the distinct keys of one run in scan order.
 struct Scan<'a> {
     /// At the first record above the key of `head`, or in a reverse scan at the first record of that key.
-    cursor: Cursor<'a>,
+    cursor: Cursor,
     range: &'a KeyRange,
     reverse: bool,
     below: u64,
@@ -340,63 +339,47 @@ impl Job {
     }
 
     fn merge(&self, caller: &Weak<()>) -> io::Result<(Run, Filter)> {
-        let file = if self.config.on_disk { Some(SpillFile::create()?) } else { None };
-        let mut writer =
-            RunWriter::new(&self.config, self.inputs.iter().map(|part| part.run.filter_keys).sum());
-        let mut cursors = Vec::with_capacity(self.inputs.len());
+        let file = if self.config.on_disk { Some(Arc::new(SpillFile::create()?)) } else { None };
+        let filter_keys = self.inputs.iter().map(|part| part.filter.keys).sum();
+        let mut writer = FilteredWriter::with_file(&self.config, filter_keys, file);
+        // The merge is stable, so adding the newest run first puts the records of each key in descending order.
+        let mut merge = Merge::new(0);
         for part in self.inputs.iter().rev() {
-            let mut cursor = part.run.cursor();
-            cursor.seek(&[], u64::MAX)?;
-            cursors.push((cursor, part.end));
+            merge.add(MergeInput { cursor: part.run.scan()?, end: part.end });
         }
         let mut last_key: Option<Bytes> = None;
-        let mut bound = Vec::new();
-        while let Some((index, next_key)) = first_cursor(&cursors) {
-            let is_last = next_key.is_none();
-            bound.clear();
-            bound.extend_from_slice(next_key.unwrap_or_default());
-            // Keys are often written in order, so one run supplies many records in a row.
-            let (cursor, end) = &mut cursors[index];
-            let mut is_first = true;
-            while let Some(entry) = cursor.current()
-                && (is_first || is_last || entry.key < bound.as_slice())
-            {
-                if caller.strong_count() == 0 {
-                    return Err(io::ErrorKind::Interrupted.into());
-                }
-                if entry.seq < *end && last_key.as_deref() != Some(entry.key) {
-                    writer.add(entry.key, entry.seq, |out| out.extend_from_slice(entry.payload));
-                    last_key = (!self.keeps_versions).then(|| cursor.share(entry.key));
-                }
-                cursor.next()?;
-                is_first = false;
-                if let Some(file) = &file {
-                    writer.write_to(file, WRITE_BYTES)?;
-                }
+        while let Some(MergeInput { cursor, end }) = merge.first()
+            && let Some(entry) = cursor.current()
+        {
+            if caller.strong_count() == 0 {
+                return Err(io::ErrorKind::Interrupted.into());
             }
+            if entry.seq < *end && last_key.as_deref() != Some(entry.key) {
+                writer.add(entry.key, entry.seq, |out| out.extend_from_slice(entry.payload));
+                writer.write_blocks()?;
+                last_key = (!self.keeps_versions).then(|| cursor.share(entry.key));
+            }
+            merge.next()?;
         }
-        match file {
-            Some(file) => writer.finish_in(file),
-            None => Ok(writer.finish()),
-        }
+        writer.finish()
     }
 }
 
-/// Returns the index of the cursor with the smallest key, and the smallest key of the others. Of cursors with equal keys
-/// it chooses the first, which is in the newest run.
-fn first_cursor<'a>(cursors: &'a [(Cursor<'_>, u64)]) -> Option<(usize, Option<&'a [u8]>)> {
-    let mut heads =
-        cursors.iter().enumerate().filter_map(|(index, (cursor, _))| Some((index, cursor.current()?.key)));
-    let mut first = heads.next()?;
-    let mut second: Option<&[u8]> = None;
-    for head in heads {
-        if head.1 < first.1 {
-            (second, first) = (Some(first.1), head);
-        } else if second.is_none_or(|second| head.1 < second) {
-            second = Some(head.1);
-        }
+/// A run that a job merges.
+struct MergeInput {
+    cursor: Cursor,
+    /// The sequence number from which the records of the run are dead.
+    end: u64,
+}
+
+impl Source for MergeInput {
+    fn key(&self) -> Option<&[u8]> {
+        self.cursor.key()
     }
-    Some((first.0, second))
+
+    fn next(&mut self) -> io::Result<()> {
+        self.cursor.next()
+    }
 }
 
 #[cfg(test)]
@@ -414,7 +397,7 @@ mod tests {
     fn push(set: &mut RunSet, keys: &[u8]) {
         let mut records: Vec<(u8, u64)> = keys.iter().copied().zip(set.end()..).collect();
         records.sort_by_key(|&(key, seq)| (key, u64::MAX - seq));
-        let mut writer = RunWriter::new(&CONFIG, keys.len());
+        let mut writer = FilteredWriter::new(&CONFIG, keys.len());
         for (key, seq) in records {
             writer.add(&[key], seq, |out| out.extend_from_slice(&seq.to_be_bytes()));
         }
@@ -461,7 +444,7 @@ mod tests {
         let mut set = RunSet::new(false);
         let config = SpillConfig { block_bytes: 4096, ..CONFIG };
         for seq in 0..4u64 {
-            let mut writer = RunWriter::new(&config, 2000);
+            let mut writer = FilteredWriter::new(&config, 2000);
             for number in 0..2000u64 {
                 writer.add(&(number * 4 + seq).to_be_bytes(), seq, |_| ());
             }

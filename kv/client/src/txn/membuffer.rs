@@ -17,8 +17,8 @@ use rutile_proto::key::KeyRange;
 
 use crate::error::{Error, Result};
 use crate::spill::{
-    Merged, Page, Record, RunSet, RunWriter, SpillConfig, SpillMap, entries_in, merge_pages, range_after,
-    tree_page,
+    FilteredWriter, Merged, Page, Record, RunSet, SpillConfig, SpillMap, entries_in, merge_pages,
+    range_after, tree_page,
 };
 
 /// A buffered write.
@@ -466,7 +466,7 @@ impl MemBuffer {
         if self.undo.is_empty() {
             return;
         }
-        let mut versions = RunWriter::new(config, self.entries.len());
+        let mut versions = FilteredWriter::new(config, self.entries.len());
         for (key, newest) in &self.entries {
             if newest.must_not_exist {
                 self.flushed_inserts.add(key);
@@ -478,7 +478,7 @@ impl MemBuffer {
                 versions.add(key, entry.undo_position as u64, |out| entry.encode(out));
             }
         }
-        let mut log = RunWriter::new(config, 0);
+        let mut log = FilteredWriter::new(config, 0);
         for (position, (key, _)) in (self.base..).zip(&self.undo) {
             log.add(&log_key(position), position as u64, |out| out.extend_from_slice(key));
         }

@@ -1,22 +1,20 @@
-//! External merge sort for key-value pairs. Chunks that fit in the CPU cache are sorted as they arrive and
-//! merged at the end. Data that does not fit in memory is first merged into runs on disk.
+//! Sorts the key-value pairs of a bulk load. Chunks that fit in the CPU cache are sorted as they arrive and
+//! merged at the end. Data that does not fit in memory is first merged into [runs](rutile_runs) on disk.
 
-use std::cmp::Ordering;
-use std::collections::BinaryHeap;
-use std::collections::binary_heap::PeekMut;
-use std::io::{BufWriter, ErrorKind, Write};
+use std::io;
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use rutile_base::cpu;
 use rutile_base::spill::SpillFile;
 use rutile_client::KvPair;
+use rutile_runs::{Cursor, Merge, Run, RunWriter, Source, abbreviate_key};
 
 use rutile_error::{Error, Result};
 
-/// Approximate size of the frames in which runs are written and read.
-const FRAME_BYTES: usize = 256 << 10;
-/// Number of runs at which the smaller half of them is merged. The final merge holds a frame and a file for each.
+/// Approximate size of the blocks in which runs are written and read.
+const BLOCK_BYTES: usize = 256 << 10;
+/// Number of runs at which the smaller half of them is merged. The final merge holds a block and a file for each.
 const RUNS_MAX: usize = 128;
 /// Number of pairs that a merge produces between two checks for its turn.
 const PAIRS_PER_PACE: usize = 1024;
@@ -41,25 +39,11 @@ pub struct ChunkBuilder {
     slots: Vec<PairSlot>,
 }
 
-/// Sorted pairs in memory. A clone continues from the same read position.
+/// Sorted pairs in memory. Clones share them.
 #[derive(Clone)]
 pub struct Chunk {
     data: Bytes,
     slots: Arc<Vec<PairSlot>>,
-    next: usize,
-}
-
-/// Returns the abbreviated key: the 16 bytes after the common prefix, zero-padded.
-fn abbreviate_key(key: &[u8], prefix_len: usize) -> u128 {
-    let rest = key.get(prefix_len..).unwrap_or_default();
-    match rest.first_chunk::<16>() {
-        Some(head) => u128::from_be_bytes(*head),
-        None => {
-            let mut head = [0; 16];
-            head[..rest.len()].copy_from_slice(rest);
-            u128::from_be_bytes(head)
-        }
-    }
 }
 
 impl ChunkBuilder {
@@ -114,7 +98,7 @@ impl ChunkBuilder {
             in_order
                 .extend_from_slice(&data[old_offset..][..slot.key_len as usize + slot.value_len as usize]);
         }
-        Chunk { data: in_order.into(), slots: Arc::new(self.slots), next: 0 }
+        Chunk { data: in_order.into(), slots: Arc::new(self.slots) }
     }
 }
 
@@ -142,85 +126,62 @@ impl Chunk {
         let last = self.slots.last()?;
         (!self.slots.windows(2).any(is_duplicate)).then(|| (self.key(first), self.key(last)))
     }
-
-    fn next(&mut self) -> Option<KvPair> {
-        let slot = self.slots.get(self.next)?;
-        self.next += 1;
-        let middle = (slot.offset + slot.key_len) as usize;
-        Some(KvPair { key: self.key(slot), value: self.data.slice(middle..middle + slot.value_len as usize) })
-    }
 }
 
-/// A sorted run in a spill file, which is freed when the last clone is dropped. A clone
-/// continues from the same read position.
-#[derive(Clone)]
-pub struct Run {
-    file: Arc<SpillFile>,
-    /// File offset of the next frame.
-    offset: u64,
-    frame: Bytes,
-}
-
-impl Run {
-    /// Writes the output of a merge to a new run.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the merge fails or the spill file cannot be written.
-    pub fn write(merge: &mut MergeIterator) -> Result<Run> {
-        let mut file = BufWriter::with_capacity(FRAME_BYTES, SpillFile::create().map_err(Error::spill)?);
-        let mut frame = BytesMut::with_capacity(FRAME_BYTES + (4 << 10));
-        loop {
-            let pair = merge.next()?;
-            if frame.len() >= FRAME_BYTES || (pair.is_none() && !frame.is_empty()) {
-                let len = (frame.len() as u64).to_le_bytes();
-                file.write_all(&len).and_then(|()| file.write_all(&frame)).map_err(Error::spill)?;
-                frame.clear();
-            }
-            let Some(pair) = pair else { break };
-            for bytes in [&pair.key, &pair.value] {
-                frame.put_u32_le(bytes.len() as u32);
-                frame.put_slice(bytes);
-            }
-        }
-        let file = file.into_inner().map_err(|e| Error::spill(e.into_error()))?;
-        Ok(Run { file: Arc::new(file), offset: 0, frame: Bytes::new() })
-    }
-
-    fn next(&mut self) -> Result<Option<KvPair>> {
-        if self.frame.is_empty() {
-            let mut len = [0; 8];
-            match self.file.read_exact_at(&mut len, self.offset) {
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
-                result => result.map_err(Error::spill)?,
-            }
-            let mut frame = vec![0; u64::from_le_bytes(len) as usize];
-            self.file.read_exact_at(&mut frame, self.offset + len.len() as u64).map_err(Error::spill)?;
-            self.offset += (len.len() + frame.len()) as u64;
-            self.frame = frame.into();
-        }
-        let mut take = || {
-            let len = self.frame.get_u32_le() as usize;
-            self.frame.split_to(len)
-        };
-        Ok(Some(KvPair { key: take(), value: take() }))
-    }
-}
-
-/// A source of sorted pairs, in memory or on disk.
+/// Sorted pairs, in memory or on disk. Clones share them, and a run's file is freed with the last clone.
 #[derive(Clone)]
 pub enum SortedSource {
     InMemory(Chunk),
-    OnDisk(Run),
+    OnDisk(Arc<Run>),
 }
 
-impl SortedSource {
-    fn next(&mut self) -> Result<Option<KvPair>> {
+/// A position in a [`SortedSource`].
+enum SourceCursor {
+    InMemory { chunk: Chunk, position: usize },
+    OnDisk(Cursor),
+}
+
+impl SourceCursor {
+    /// Returns the buffer that holds the current pair, and the key and the value in it.
+    fn current(&self) -> Option<(&Bytes, &[u8], &[u8])> {
         match self {
-            SortedSource::InMemory(chunk) => Ok(chunk.next()),
-            SortedSource::OnDisk(run) => run.next(),
+            SourceCursor::InMemory { chunk, position } => {
+                let slot = chunk.slots.get(*position)?;
+                let (key, rest) = chunk.data[slot.offset as usize..].split_at(slot.key_len as usize);
+                Some((&chunk.data, key, &rest[..slot.value_len as usize]))
+            }
+            SourceCursor::OnDisk(cursor) => {
+                cursor.current().map(|entry| (cursor.block(), entry.key, entry.payload))
+            }
         }
     }
+}
+
+impl Source for SourceCursor {
+    fn key(&self) -> Option<&[u8]> {
+        self.current().map(|(_, key, _)| key)
+    }
+
+    fn next(&mut self) -> io::Result<()> {
+        match self {
+            SourceCursor::InMemory { position, .. } => *position += 1,
+            SourceCursor::OnDisk(cursor) => cursor.next()?,
+        }
+        Ok(())
+    }
+}
+
+/// Merges sources into a new run, which has a spill file of its own.
+fn write_run(sources: Vec<SortedSource>, prefix_len: usize) -> Result<Arc<Run>> {
+    let mut merge = MergeIterator::new(sources, prefix_len)?;
+    let file = SpillFile::create().map_err(Error::spill)?;
+    let mut writer = RunWriter::new(BLOCK_BYTES, Some(Arc::new(file)));
+    while let Some((_, key, value)) = merge.current() {
+        writer.add(key, 0, |out| out.extend_from_slice(value));
+        writer.write_blocks().map_err(Error::spill)?;
+        merge.advance()?;
+    }
+    writer.finish().map(Arc::new).map_err(Error::spill)
 }
 
 /// Merges the in-memory chunks among `sources` into one run, and returns all runs, which are fewer than [`RUNS_MAX`].
@@ -233,47 +194,20 @@ pub(super) fn spill(sources: Vec<SortedSource>, prefix_len: usize) -> Result<Vec
             chunk => chunks.push(chunk),
         }
     }
-    runs.push(Run::write(&mut MergeIterator::new(chunks, prefix_len)?)?);
+    runs.push(write_run(chunks, prefix_len)?);
     if runs.len() >= RUNS_MAX {
-        runs.sort_by_key(|run| run.file.len());
+        runs.sort_by_key(|run| run.size_bytes());
         let smallest = runs.drain(..RUNS_MAX / 2).map(SortedSource::OnDisk).collect();
-        runs.push(Run::write(&mut MergeIterator::new(smallest, prefix_len)?)?);
+        runs.push(write_run(smallest, prefix_len)?);
     }
     Ok(runs.into_iter().map(SortedSource::OnDisk).collect())
 }
 
-struct HeapEntry {
-    abbreviated_key: u128,
-    pair: KvPair,
-    source: usize,
-}
-
-impl Ord for HeapEntry {
-    /// Reversed, so that the max-heap yields the smallest key.
-    fn cmp(&self, other: &Self) -> Ordering {
-        other.abbreviated_key.cmp(&self.abbreviated_key).then_with(|| other.pair.key.cmp(&self.pair.key))
-    }
-}
-
-impl PartialOrd for HeapEntry {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for HeapEntry {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl Eq for HeapEntry {}
-
-/// A k-way merge of sorted sources. On a [paced](cpu::paced) thread, it waits for its turns.
+/// The pairs of several sources in key order, including duplicates. On a [paced](cpu::paced) thread, it waits for its turns.
 pub struct MergeIterator {
-    prefix_len: usize,
-    sources: Vec<SortedSource>,
-    heap: BinaryHeap<HeapEntry>,
+    merge: Merge<SourceCursor>,
+    /// See [`MergeIterator::bytes`].
+    bytes: Option<usize>,
     returned: usize,
 }
 
@@ -283,43 +217,51 @@ impl MergeIterator {
     /// # Errors
     ///
     /// Fails if a run cannot be read.
-    pub fn new(mut sources: Vec<SortedSource>, prefix_len: usize) -> Result<MergeIterator> {
-        let mut heap = BinaryHeap::with_capacity(sources.len());
-        for (source, sorted) in sources.iter_mut().enumerate() {
-            if let Some(pair) = sorted.next()? {
-                heap.push(HeapEntry { abbreviated_key: abbreviate_key(&pair.key, prefix_len), pair, source });
+    pub fn new(sources: Vec<SortedSource>, prefix_len: usize) -> Result<MergeIterator> {
+        let mut merge = Merge::new(prefix_len);
+        let mut bytes = Some(0);
+        for source in sources {
+            match source {
+                SortedSource::InMemory(chunk) => {
+                    bytes = bytes.map(|bytes| bytes + chunk.data.len());
+                    merge.add(SourceCursor::InMemory { chunk, position: 0 });
+                }
+                SortedSource::OnDisk(run) => {
+                    bytes = None;
+                    merge.add(SourceCursor::OnDisk(run.scan().map_err(Error::spill)?));
+                }
             }
         }
-        Ok(MergeIterator { prefix_len, sources, heap, returned: 0 })
+        Ok(MergeIterator { merge, bytes, returned: 0 })
     }
 
     /// Returns the total size of all keys and values, or `None` if any source is on disk.
     pub fn bytes(&self) -> Option<usize> {
-        let bytes = |sorted: &SortedSource| match sorted {
-            SortedSource::InMemory(chunk) => Some(chunk.data.len()),
-            SortedSource::OnDisk(_) => None,
-        };
-        self.sources.iter().map(bytes).sum()
+        self.bytes
     }
 
-    /// Returns the next pair in key order.
+    /// Returns the next pair in key order, without copying it.
     ///
     /// # Errors
     ///
     /// Fails if a run cannot be read.
     pub fn next(&mut self) -> Result<Option<KvPair>> {
+        let Some((buffer, key, value)) = self.current() else { return Ok(None) };
+        let pair = KvPair { key: buffer.slice_ref(key), value: buffer.slice_ref(value) };
+        self.advance()?;
+        Ok(Some(pair))
+    }
+
+    fn current(&self) -> Option<(&Bytes, &[u8], &[u8])> {
+        self.merge.first()?.current()
+    }
+
+    fn advance(&mut self) -> Result<()> {
         self.returned += 1;
         if self.returned.is_multiple_of(PAIRS_PER_PACE) {
             cpu::pace();
         }
-        let Some(mut first) = self.heap.peek_mut() else { return Ok(None) };
-        match self.sources[first.source].next()? {
-            Some(pair) => {
-                first.abbreviated_key = abbreviate_key(&pair.key, self.prefix_len);
-                Ok(Some(std::mem::replace(&mut first.pair, pair)))
-            }
-            None => Ok(Some(PeekMut::pop(first).pair)),
-        }
+        self.merge.next().map_err(Error::spill)
     }
 }
 
@@ -336,7 +278,7 @@ mod tests {
             }
             SortedSource::InMemory(builder.sorted())
         };
-        let run = Run::write(&mut MergeIterator::new(vec![chunk(0), chunk(1)], 1).unwrap()).unwrap();
+        let run = write_run(vec![chunk(0), chunk(1)], 1).unwrap();
         let mut merge = MergeIterator::new(vec![SortedSource::OnDisk(run), chunk(2)], 1).unwrap();
         for i in 0..40_000 {
             let pair = merge.next().unwrap().unwrap();

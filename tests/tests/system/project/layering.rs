@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 const LAYERS: &[(&str, &str)] = &[
     ("common/encryption", ""),
     ("common/base", "encryption"),
+    ("common/runs", "base"),
     ("proto", ""),
     ("common/health", "proto"),
     ("common/net", "base health proto"),
@@ -23,7 +24,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("kv/txn", "base kv-engine kv-raftstore proto"),
     ("kv/copr", "base error expr kv-engine kv-raftstore kv-txn operators proto types"),
     ("kv/server", "base encryption health kv-copr kv-engine kv-raftstore kv-txn net proto"),
-    ("kv/client", "base client-error net proto"),
+    ("kv/client", "base client-error net proto runs"),
     ("sql/parser", "base error spatial types"),
     ("sql/auth", "base error parser"),
     ("sql/monitor", "base parser types"),
@@ -36,7 +37,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/planner", "auth base error expr operators parser schema types"),
     (
         "sql/executor",
-        "auth base catalog client cluster error expr monitor operators parser planner proto schema \
+        "auth base catalog client cluster error expr monitor operators parser planner proto runs schema \
          spatial statistics types vector",
     ),
     (
