@@ -8,49 +8,70 @@
 //! Every subquery and common table expression is bound once. `query::subquery_timing` decides when a subquery
 //! runs.
 
+mod builder;
+mod column_facts;
 mod default;
 pub mod dml;
 mod expr;
 pub mod generic;
 pub mod hints;
+mod ids;
 mod json;
-mod metadata;
+mod mode;
+mod nesting;
 mod params;
 mod partition;
 mod query;
 mod resolved_names;
+mod routines;
 mod scope;
 mod session_dependence;
 mod types;
 mod uses;
 mod variable_scales;
+mod variables;
 mod view;
 
-use std::collections::{HashMap, HashSet};
-use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-use rutile_auth::Privileges;
 use rutile_base::checkpoint::checkpoint;
 use rutile_error::{Error, Result};
 use rutile_expr::Expr;
-use rutile_expr::result_metadata::MetadataScope;
 use rutile_parser::ast;
-use rutile_schema::model::{ColumnInfo, TableId};
-use rutile_types::{Charset, Collation, Datum, FieldType, SqlMode};
+use rutile_types::{Datum, FieldType};
 
+use self::builder::ExprBuilder;
+use self::column_facts::ColumnFacts;
+use self::dml::delete::bind_delete;
+use self::dml::insert::bind_insert;
+use self::dml::load::bind_load;
+use self::dml::update::bind_update;
+use self::dml::view_targets::ViewTargets;
+use self::expr::search_key::SearchRole;
+use self::generic::Recorder;
+use self::ids::IdAllocator;
+use self::mode::BindMode;
+use self::nesting::Nesting;
+use self::params::Parameters;
+use self::query::aggregate::Aggregates;
+use self::query::bind_do;
+use self::query::cte::Ctes;
+use self::query::select::BoundItem;
+use self::query::subqueries::Subqueries;
+use self::query::subquery::PendingApply;
+use self::resolved_names::NameRecorder;
+use self::routines::Routines;
+use self::scope::{Clause, ScopeChain};
+use self::uses::UseRecorder;
+use self::variable_scales::VariableScales;
+use self::variables::UserVariables;
+use self::view::ViewStack;
 use crate::optimizer;
 use crate::plan::exprs::column_expr;
-use crate::plan::logical::{
-    BoundStatement, LimitClause, LogicalCte, LogicalPlan, LogicalStatement, LogicalSubquery,
-};
+use crate::plan::logical::{BoundStatement, LimitClause, LogicalPlan, LogicalStatement};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{ExplainPlan, Format, PhysicalNode, PhysicalPlan, Plan, PlanBody, PlanProperties};
-use scope::{Clause, ScopeChain};
 
-use self::expr::search_key::SearchRole;
-use self::query::{aggregate, select, subquery};
-use self::variable_scales::VariableScales;
 pub use crate::context::BindContext;
 pub use default::{bind_all_rules, bind_defaults, bind_over_columns, bind_rules};
 pub use expr::stored_function::bind_scalar;
@@ -178,14 +199,15 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     let earlier_warnings = ctx.eval.warnings.count();
     loop {
         let mut binder = Binder::new(ctx, params);
-        binder.limit_variables = ctx.variable_types.is_some().then(Vec::new);
-        binder.variable_scales = variable_scales;
-        let (body, found_rows_limit) = binder.bind_statement(statement)?;
+        if ctx.variable_types.is_some() {
+            binder.params.record_limit_variables();
+        }
+        binder.variables = UserVariables::with_scales(variable_scales);
+        let (body, found_rows_limit) = bind_statement(&mut binder, statement)?;
         passes += 1;
-        // Each pass carries a scale to one more variable. That of `@a := @a * 0.5` would never settle.
-        match binder.variable_scales.for_next_pass() {
-            Some(scales) if passes <= binder.assigned_variables.len() => variable_scales = scales,
-            _ => return Ok(binder.finish(body, found_rows_limit)),
+        match binder.variables.scales_for_next_pass(passes) {
+            Some(scales) => variable_scales = scales,
+            None => return Ok(binder.finish(body, found_rows_limit)),
         }
         ctx.eval.warnings.truncate(earlier_warnings);
     }
@@ -202,7 +224,7 @@ pub fn plan_locked_view(view: &ast::ObjectName, ctx: BindContext<'_>) -> Result<
         ast::Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None };
     ctx.eval.interruptible(|| {
         let mut binder = Binder::new(ctx, 0);
-        binder.checks_grouping = false;
+        binder.mode.checks_grouping = false;
         let body = LogicalStatement::Query(binder.bind_query(&query, None)?);
         optimizer::optimize(binder.finish(body, None), ctx.eval, ctx.cancel)
     })
@@ -221,10 +243,10 @@ pub fn plan_filter(
     ctx: BindContext<'_>,
 ) -> Result<Plan> {
     let mut binder = Binder::new(ctx, ctx.param_types.len());
-    let mut outputs: Vec<_> = columns.iter().map(|(name, ty)| binder.output(name, ty.clone())).collect();
+    let mut outputs: Vec<_> = columns.iter().map(|(name, ty)| binder.ids.output(name, ty.clone())).collect();
     let mut scope = scope::Scope::new(ctx.schema.name_case());
     scope.add_table("", "", outputs.iter().map(|column| (column.clone(), true)))?;
-    let index = binder.output("", FieldType::bigint());
+    let index = binder.ids.output("", FieldType::bigint());
     outputs.push(index.clone());
     let literals = |(number, row): (usize, &Vec<Datum>)| {
         let values = row.iter().zip(columns).map(|(value, (_, ty))| Expr::literal(value.clone(), ty.clone()));
@@ -254,7 +276,7 @@ pub fn bind_filter(
     ctx: BindContext<'_>,
 ) -> Option<Vec<Expr>> {
     let mut binder = Binder::new(ctx, ctx.param_types.len());
-    let outputs: Vec<_> = columns.iter().map(|(name, ty)| binder.output(name, ty.clone())).collect();
+    let outputs: Vec<_> = columns.iter().map(|(name, ty)| binder.ids.output(name, ty.clone())).collect();
     let mut scope = scope::Scope::new(ctx.schema.name_case());
     scope.add_table("", "", outputs.iter().map(|column| (column.clone(), true))).ok()?;
     let chain = Rc::new(ScopeChain::new(scope, None));
@@ -291,285 +313,162 @@ pub fn bind_constant(expr: &ast::Expr, ctx: BindContext<'_>) -> Result<Expr> {
     Ok(bound)
 }
 
-/// The state of binding one statement.
+/// Binds the queries and expressions of one statement, which are mutually recursive.
+///
+/// Each field is the state of one concern. Code that binds no further syntax takes only the fields that it needs.
 pub(crate) struct Binder<'a> {
     ctx: BindContext<'a>,
-    next_id: ColumnId,
-    next_slot: usize,
-    subqueries: Vec<LogicalSubquery>,
-    /// The common table expressions in scope.
-    ctes: Vec<Rc<query::CteScope>>,
-    /// The common table expressions referenced so far.
-    bound_ctes: Vec<LogicalCte>,
-    /// Number of recursive common table expressions bound so far.
-    recursive_cte_count: usize,
-    /// Keys of the tables in the statement, for functional dependencies.
-    keys: Vec<aggregate::TableKeys>,
-    /// The columns that `MATCH` can name.
-    searchable_columns: HashMap<ColumnId, expr::full_text::SearchableColumn>,
-    /// The result metadata of computed columns and subqueries.
-    metadata: MetadataScope,
-    /// Set while operands that consist only of parameters are being bound.
-    parameter_context: Option<params::ParameterContext>,
-    /// Columns that window functions compute.
-    window_columns: HashSet<ColumnId>,
-    param_deriver: params::ParamDeriver,
-    /// Set while a generic plan is being built.
-    recorder: Option<generic::Recorder<'a>>,
-    /// The operands that the columns stand for, while a site of a generic plan is being bound.
-    site_operands: &'a [Expr],
-    /// Lower-case names of the user variables that the statement assigns. They are read per row.
-    assigned_variables: HashSet<String>,
-    /// Volatile values that subqueries take from an enclosing query, by the column id that stands for them.
-    volatile_aliases: HashMap<ColumnId, Expr>,
-    /// Types of the user variables assigned so far, by lower-case name.
-    assigned_types: HashMap<String, FieldType>,
-    variable_scales: VariableScales,
-    /// User variables that receive LOAD DATA fields, by lower-case name.
-    load_variables: HashMap<String, OutputColumn>,
-    /// The table's columns by offset, when binding expressions from a table definition. The table may not be
-    /// in the schema yet.
-    definition_columns: &'a [ColumnInfo],
-    /// Whether a default, a generated column or a CHECK constraint is being bound.
-    in_table_definition: bool,
-    /// The purpose for which the tables of the current FROM clause are read.
-    purpose: ScanPurpose,
-    /// The account needs at least one of these privileges on each table that the statement may modify.
-    target_privileges: &'static [Privileges],
-    is_dml: bool,
-    /// Whether the ORDER BY of the next query block has no effect, so that its keys only need valid names.
-    ignores_order: bool,
-    /// Whether the next query block is that of an EXISTS without HAVING, whose select list need not be grouped.
-    ignores_columns: bool,
-    /// The columns inside ANY_VALUE, which SELECT DISTINCT may sort by.
-    any_value_columns: HashSet<ColumnId>,
-    /// The tables of the FROM clause being bound that a locking clause can name.
-    lockable: Vec<query::locking::LockableTable>,
-    /// The `lockable` tables of the query block that was completed last.
-    block_tables: Vec<query::locking::LockableTable>,
-    depth: usize,
-    /// Number of enclosing expressions and set operations, including those outside the view being bound.
-    nesting: usize,
-    /// The heights of the plans in `bound_ctes`.
-    cte_heights: Vec<usize>,
-    /// The views being bound, outermost first.
-    views: Vec<TableId>,
-    /// A view that is being redefined; names do not resolve to it.
-    redefined_view: Option<TableId>,
-    /// The collation of literals in a view's query.
-    literal_collation: Option<Collation>,
-    /// The character set in which the text was sent: that of the session, or of the creator of a view or function.
-    client_charset: Charset,
-    /// `default_collation_for_utf8mb4`, except in the expressions of a table definition.
-    utf8mb4_collation: Collation,
-    /// Records name resolution results, if the caller requested them.
-    resolved_names: Option<ast::ResolvedNames>,
-    /// State for modifying rows through views.
-    view_targets: view::ViewTargets,
-    /// Accepts views whose definer does not exist; set when the result is for internal use.
-    allows_missing_definer: bool,
-    /// Whether ONLY_FULL_GROUP_BY applies. It does when a view is used, but not when it is defined, described or locked.
-    checks_grouping: bool,
-    /// The tables referenced so far, with the privileges needed on them.
-    uses: uses::UseRecorder,
-    /// The calls of stored functions so far.
-    routines: Vec<crate::plan::RoutineUse>,
-    /// The slots of the index keys that stored functions compute before the statement.
-    key_slots: Vec<usize>,
-    /// The values that the parameters stand for, in an expression of a stored program that has no plan.
-    variable_operands: Option<Vec<Expr>>,
-    /// See `Plan::limit_variables`. `None` unless a whole statement of a stored program is bound.
-    limit_variables: Option<Vec<(usize, RangeInclusive<u64>)>>,
+    mode: BindMode<'a>,
+    nesting: Nesting,
+    ids: IdAllocator,
+    facts: ColumnFacts,
+    params: Parameters<'a>,
+    variables: UserVariables,
+    ctes: Ctes,
+    subqueries: Subqueries,
+    views: ViewStack,
+    view_targets: ViewTargets,
+    uses: UseRecorder,
+    routines: Routines,
+    recorder: Recorder<'a>,
+    resolved_names: NameRecorder,
     properties: PlanProperties,
 }
-
-/// The purpose for which a table's rows are read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ScanPurpose {
-    Read,
-    /// The rows will be modified, so the scan includes all columns and their keys.
-    Modify,
-}
-
-/// Maximum nesting depth of queries.
-const QUERY_DEPTH_MAX: usize = 64;
-/// Maximum nesting depth of expressions and set operations. The parser limits each statement and each view, but
-/// not their sum.
-const NESTING_MAX: usize = 3000;
-/// Maximum height of a query's plan. Lists of subqueries or windows become chains of nodes.
-const PLAN_HEIGHT_MAX: usize = 2000;
 
 impl<'a> Binder<'a> {
     fn new(ctx: BindContext<'a>, params: usize) -> Self {
         Binder {
             ctx,
-            next_id: 0,
-            next_slot: params,
-            subqueries: Vec::new(),
-            ctes: Vec::new(),
-            bound_ctes: Vec::new(),
-            recursive_cte_count: 0,
-            keys: Vec::new(),
-            searchable_columns: HashMap::new(),
-            metadata: MetadataScope::new(ctx.eval.sql_mode.is_strict()),
-            parameter_context: None,
-            window_columns: HashSet::new(),
-            param_deriver: params::ParamDeriver::new(if ctx.param_types.is_empty() { params } else { 0 }),
-            recorder: None,
-            site_operands: &[],
-            assigned_variables: HashSet::new(),
-            volatile_aliases: HashMap::new(),
-            assigned_types: HashMap::new(),
-            variable_scales: VariableScales::default(),
-            load_variables: HashMap::new(),
-            definition_columns: &[],
-            in_table_definition: false,
-            purpose: ScanPurpose::Read,
-            target_privileges: &[],
-            is_dml: false,
-            ignores_order: false,
-            ignores_columns: false,
-            any_value_columns: HashSet::new(),
-            lockable: Vec::new(),
-            block_tables: Vec::new(),
-            depth: 0,
-            nesting: 0,
-            cte_heights: Vec::new(),
-            views: Vec::new(),
-            redefined_view: None,
-            literal_collation: None,
-            client_charset: ctx.eval.client_charset,
-            utf8mb4_collation: ctx.eval.utf8mb4_collation,
-            resolved_names: None,
-            view_targets: view::ViewTargets::default(),
-            allows_missing_definer: false,
-            checks_grouping: ctx.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY),
-            uses: uses::UseRecorder::default(),
-            routines: Vec::new(),
-            key_slots: Vec::new(),
-            variable_operands: None,
-            limit_variables: None,
+            mode: BindMode::new(ctx.eval),
+            nesting: Nesting::default(),
+            ids: IdAllocator::new(params),
+            facts: ColumnFacts::new(ctx.eval),
+            params: Parameters::new(ctx, params),
+            variables: UserVariables::default(),
+            ctes: Ctes::default(),
+            subqueries: Subqueries::default(),
+            views: ViewStack::default(),
+            view_targets: ViewTargets::default(),
+            uses: UseRecorder::default(),
+            routines: Routines::default(),
+            recorder: Recorder::default(),
+            resolved_names: NameRecorder::default(),
             properties: PlanProperties::default(),
         }
-    }
-
-    /// Binds the body of a statement. Also returns its `Plan::found_rows_limit`.
-    fn bind_statement(
-        &mut self,
-        statement: &ast::Statement,
-    ) -> Result<(LogicalStatement, Option<LimitClause>)> {
-        self.is_dml = matches!(
-            statement,
-            ast::Statement::Insert(_)
-                | ast::Statement::Update(_)
-                | ast::Statement::Delete(_)
-                | ast::Statement::LoadData(_)
-        );
-        self.properties.writes = self.is_dml;
-        self.properties.implicit_lock = query::locking::implicit_lock(statement, self.ctx);
-        statement.for_each_assigned_variable(&mut |name| {
-            self.assigned_variables.insert(name.to_lowercase());
-        });
-        let mut counted_limit = None;
-        let statement = match statement {
-            ast::Statement::Query(query) => {
-                self.properties.accesses_files = matches!(
-                    query.into,
-                    Some(ast::IntoClause::Outfile { .. } | ast::IntoClause::Dumpfile(_))
-                );
-                // `sql_select_limit` does not apply in stored programs.
-                let rows_max = match self.ctx.variable_types {
-                    Some(_) => u64::MAX,
-                    None => self.ctx.settings.select_limit_rows,
-                };
-                let limit =
-                    (rows_max != u64::MAX && query.limit.is_none()).then(|| Expr::int(rows_max as i64));
-                let limit = LimitClause { count: limit, ..LimitClause::default() };
-                if query::counts_found_rows(&query.body) {
-                    let limit =
-                        if query.limit.is_some() { self.bind_limit(query.limit.as_ref())? } else { limit };
-                    counted_limit = Some(limit);
-                    let mut unlimited = ast::Query { limit: None, ..ast::Query::clone(query) };
-                    query::clear_calc_found_rows(&mut unlimited.body);
-                    LogicalStatement::Query(self.bind_query(&unlimited, None)?)
-                } else {
-                    LogicalStatement::Query(query::with_limit(self.bind_query(query, None)?, limit))
-                }
-            }
-            ast::Statement::Insert(insert) => LogicalStatement::Insert(self.bind_insert(insert)?),
-            ast::Statement::LoadData(load) => LogicalStatement::Insert(self.bind_load(load)?),
-            ast::Statement::Update(update) => LogicalStatement::Update(self.bind_update(update)?),
-            ast::Statement::Delete(delete) => LogicalStatement::Delete(self.bind_delete(delete)?),
-            ast::Statement::Do(exprs) => LogicalStatement::Query(self.bind_do(exprs)?),
-            other => return Err(Error::internal(format!("cannot plan statement {other:?}"))),
-        };
-        Ok((statement, counted_limit))
     }
 
     /// Combines the statement's body with everything that was collected while it was bound.
     fn finish(self, statement: LogicalStatement, found_rows_limit: Option<LimitClause>) -> BoundStatement {
         let uses = self.uses.finish();
+        let routines = self.routines.finish();
+        let calls_functions = routines.iter().any(|used| used.slot.is_some());
+        let fires_triggers = uses.iter().any(|used| used.writes && !used.table.triggers.is_empty());
         let mut properties = self.properties;
-        properties.runs_programs = self.routines.iter().any(|used| used.slot.is_some())
-            || uses.iter().any(|used| used.writes && !used.table.triggers.is_empty());
+        properties.runs_programs = calls_functions || fires_triggers;
         properties.assigns_variables |= properties.runs_programs;
+        let (next_id, next_slot) = self.ids.finish();
+        let (derived_params, limit_variables) = self.params.finish();
         BoundStatement {
             statement,
             found_rows_limit,
-            ctes: self.bound_ctes,
-            subqueries: self.subqueries,
-            next_id: self.next_id,
-            next_slot: self.next_slot,
+            ctes: self.ctes.finish(),
+            subqueries: self.subqueries.finish(),
+            next_id,
+            next_slot,
             params: self.ctx.param_types.to_vec(),
-            derived_params: self.param_deriver.finish(),
-            limit_variables: self.limit_variables.unwrap_or_default(),
+            derived_params,
+            limit_variables,
             uses,
-            routines: self.routines,
+            routines,
             properties,
         }
     }
 
+    /// Runs `bind` with other settings, and restores the current settings whether or not it succeeds.
+    #[inline]
+    fn with_mode<T>(&mut self, mode: BindMode<'a>, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let outer = std::mem::replace(&mut self.mode, mode);
+        let bound = bind(self);
+        self.mode = outer;
+        bound
+    }
+
+    /// Returns the builder of calls whose arguments are already bound.
+    fn builder(&self) -> ExprBuilder<'_> {
+        self.params.builder(self.ctx.eval)
+    }
+
     /// Runs one level of the binder's recursion, subject to KILL, the memory quota and the nesting limit.
     fn nested<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        if self.nesting >= NESTING_MAX {
+        if !self.nesting.try_enter_level() {
             return Err(Error::TooDeep);
         }
         let eval = self.ctx.eval;
-        self.nesting += 1;
         let bound = eval.interruptible(|| {
             checkpoint(1);
             bind(self)
         });
-        self.nesting -= 1;
+        self.nesting.leave_level();
         bound
     }
 
     /// Returns whether the text being bound is stored in a table, a view or a program. Checks that earlier releases
     /// did not make skip it, so that their definitions can still be used and restored.
     fn in_stored_definition(&self) -> bool {
-        self.in_table_definition
-            || !self.views.is_empty()
-            || self.resolved_names.is_some()
+        self.mode.in_table_definition
+            || self.views.in_view()
+            || self.resolved_names.is_recording()
             || self.ctx.variable_types.is_some()
-            || self.variable_operands.is_some()
+            || self.params.has_variable_operands()
     }
+}
 
-    fn new_id(&mut self) -> ColumnId {
-        let id = self.next_id;
-        self.next_id += 1;
-        id
-    }
-
-    fn new_slot(&mut self) -> usize {
-        let slot = self.next_slot;
-        self.next_slot += 1;
-        slot
-    }
-
-    /// Creates a computed output column with a new id.
-    fn output(&mut self, name: &str, ty: FieldType) -> OutputColumn {
-        OutputColumn::computed(self.new_id(), name, ty)
-    }
+/// Binds the body of a statement. Also returns its `Plan::found_rows_limit`.
+fn bind_statement(
+    binder: &mut Binder<'_>,
+    statement: &ast::Statement,
+) -> Result<(LogicalStatement, Option<LimitClause>)> {
+    binder.mode.is_dml = matches!(
+        statement,
+        ast::Statement::Insert(_)
+            | ast::Statement::Update(_)
+            | ast::Statement::Delete(_)
+            | ast::Statement::LoadData(_)
+    );
+    binder.properties.writes = binder.mode.is_dml;
+    binder.properties.implicit_lock = query::locking::implicit_lock(statement, binder.ctx);
+    binder.variables.find_assignments(statement);
+    let mut counted_limit = None;
+    let statement = match statement {
+        ast::Statement::Query(query) => {
+            binder.properties.accesses_files =
+                matches!(query.into, Some(ast::IntoClause::Outfile { .. } | ast::IntoClause::Dumpfile(_)));
+            // `sql_select_limit` does not apply in stored programs.
+            let rows_max = match binder.ctx.variable_types {
+                Some(_) => u64::MAX,
+                None => binder.ctx.settings.select_limit_rows,
+            };
+            let limit = (rows_max != u64::MAX && query.limit.is_none()).then(|| Expr::int(rows_max as i64));
+            let limit = LimitClause { count: limit, ..LimitClause::default() };
+            if query::counts_found_rows(&query.body) {
+                let limit =
+                    if query.limit.is_some() { binder.bind_limit(query.limit.as_ref())? } else { limit };
+                counted_limit = Some(limit);
+                let mut unlimited = ast::Query { limit: None, ..ast::Query::clone(query) };
+                query::clear_calc_found_rows(&mut unlimited.body);
+                LogicalStatement::Query(binder.bind_query(&unlimited, None)?)
+            } else {
+                LogicalStatement::Query(query::with_limit(binder.bind_query(query, None)?, limit))
+            }
+        }
+        ast::Statement::Insert(insert) => LogicalStatement::Insert(bind_insert(binder, insert)?),
+        ast::Statement::LoadData(load) => LogicalStatement::Insert(bind_load(binder, load)?),
+        ast::Statement::Update(update) => LogicalStatement::Update(bind_update(binder, update)?),
+        ast::Statement::Delete(delete) => LogicalStatement::Delete(bind_delete(binder, delete)?),
+        ast::Statement::Do(exprs) => LogicalStatement::Query(bind_do(binder, exprs)?),
+        other => return Err(Error::internal(format!("cannot plan statement {other:?}"))),
+    };
+    Ok((statement, counted_limit))
 }
 
 /// The name scope of one clause while its expressions are bound. Also collects their aggregates and
@@ -578,14 +477,14 @@ pub(crate) struct ExprScope<'s> {
     chain: &'s Rc<ScopeChain>,
     clause: Clause,
     /// The aggregate calls found so far; `None` where aggregates are not allowed.
-    aggregates: Option<&'s mut aggregate::Aggregates>,
+    aggregates: Option<&'s mut Aggregates>,
     in_aggregate: bool,
     /// Whether the arguments of a window function are being bound.
     in_window: bool,
     /// The select list, for names in HAVING and ORDER BY.
-    items: &'s [select::BoundItem],
+    items: &'s [BoundItem],
     /// Subqueries that depend on the clause's current row.
-    applies: Vec<subquery::PendingApply>,
+    applies: Vec<PendingApply>,
     /// Whether the expressions are evaluated over a plan, to which `applies` can be added.
     has_input: bool,
     /// Whether the expression being bound is evaluated only under a condition.
@@ -625,12 +524,12 @@ impl<'s> ExprScope<'s> {
         }
     }
 
-    fn with_aggregates(mut self, aggregates: &'s mut aggregate::Aggregates) -> Self {
+    fn with_aggregates(mut self, aggregates: &'s mut Aggregates) -> Self {
         self.aggregates = Some(aggregates);
         self
     }
 
-    fn with_items(mut self, items: &'s [select::BoundItem]) -> Self {
+    fn with_items(mut self, items: &'s [BoundItem]) -> Self {
         self.items = items;
         self
     }

@@ -9,17 +9,20 @@
 //!   read as an exact number if the operands next to it are integers or decimals.
 
 use std::cell::RefCell;
+use std::ops::RangeInclusive;
 
 use rutile_error::Result;
-use rutile_expr::{Expr, registry};
+use rutile_expr::{EvalContext, Expr, registry};
 use rutile_parser::ast;
 use rutile_parser::ast::{BinaryOp, UnaryOp};
 use rutile_types::decimal::{DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, DecimalLiteral};
 use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED};
-use rutile_types::number::{self, Consumed};
-use rutile_types::{Collation, Datum, FieldType, MysqlType};
+use rutile_types::number::Consumed;
+use rutile_types::{Collation, Datum, FieldType, MysqlType, number};
 
+use super::builder::ExprBuilder;
 use super::{Binder, ExprScope};
+use crate::context::BindContext;
 use crate::plan::DerivedParam;
 
 /// Collects the derived type of each parameter. The first context that determines a type wins.
@@ -116,17 +119,83 @@ pub(super) struct ParameterContext {
     keeps_scale: bool,
 }
 
-impl Binder<'_> {
-    pub(super) fn bind_param(&self, index: usize) -> Expr {
+/// A parameter in a LIMIT clause that is a variable of a stored program, and the values for which the plan is valid.
+type LimitVariable = (usize, RangeInclusive<u64>);
+
+/// The placeholders of the text that is being bound: their types, and the expressions that they stand for.
+pub(super) struct Parameters<'a> {
+    deriver: ParamDeriver,
+    /// Set while operands that consist only of parameters are being bound.
+    context: Option<ParameterContext>,
+    /// The values that the parameters stand for, in an expression of a stored program that has no plan.
+    variable_operands: Option<Vec<Expr>>,
+    /// The operands that the numbered columns stand for, while a site of a generic plan is being bound.
+    site_operands: &'a [Expr],
+    /// See `Plan::limit_variables`. `None` unless a whole statement of a stored program is bound.
+    limit_variables: Option<Vec<LimitVariable>>,
+}
+
+impl<'a> Parameters<'a> {
+    /// Creates the state for a text with `count` parameter markers.
+    pub fn new(ctx: BindContext<'_>, count: usize) -> Self {
+        let is_being_prepared = ctx.param_types.is_empty();
+        Parameters {
+            deriver: ParamDeriver::new(if is_being_prepared { count } else { 0 }),
+            context: None,
+            variable_operands: None,
+            site_operands: &[],
+            limit_variables: None,
+        }
+    }
+
+    pub fn deriver(&self) -> &ParamDeriver {
+        &self.deriver
+    }
+
+    /// Returns a builder of calls, which derives the types of the parameters among their arguments.
+    pub fn builder<'b>(&'b self, eval: &'b EvalContext) -> ExprBuilder<'b> {
+        ExprBuilder::new(eval, &self.deriver)
+    }
+
+    /// Makes parameter `n` stand for `operands[n]`.
+    pub fn set_variable_operands(&mut self, operands: Vec<Expr>) {
+        self.variable_operands = Some(operands);
+    }
+
+    pub fn has_variable_operands(&self) -> bool {
+        self.variable_operands.is_some()
+    }
+
+    /// Makes the column that is named `n` in a site's template stand for `operands[n]`.
+    pub fn set_site_operands(&mut self, operands: &'a [Expr]) {
+        self.site_operands = operands;
+    }
+
+    /// Starts to record the variables of a stored program that occur in LIMIT clauses.
+    pub fn record_limit_variables(&mut self) {
+        self.limit_variables = Some(Vec::new());
+    }
+
+    /// Returns the variables in LIMIT clauses so far, if they are recorded.
+    pub fn limit_variables_mut(&mut self) -> Option<&mut Vec<LimitVariable>> {
+        self.limit_variables.as_mut()
+    }
+
+    /// Returns `Plan::derived_params` and `Plan::limit_variables`.
+    pub fn finish(self) -> (Vec<Option<DerivedParam>>, Vec<LimitVariable>) {
+        (self.deriver.finish(), self.limit_variables.unwrap_or_default())
+    }
+
+    pub fn bind_param(&self, ctx: BindContext<'_>, index: usize) -> Expr {
         if let Some(operand) = self.variable_operands.as_ref().and_then(|operands| operands.get(index)) {
             return operand.clone();
         }
-        if let Some(ty) = self.ctx.variable_types.and_then(|types| types.get(index)) {
+        if let Some(ty) = ctx.variable_types.and_then(|types| types.get(index)) {
             return Expr::variable(index, ty.clone());
         }
-        let eval = self.ctx.eval;
-        let bound_type = self.ctx.param_types.get(index).cloned();
-        let (field_type, context) = match (bound_type, self.parameter_context.clone()) {
+        let eval = ctx.eval;
+        let bound_type = ctx.param_types.get(index).cloned();
+        let (field_type, context) = match (bound_type, self.context.clone()) {
             (Some(bound), Some(context)) if bound.is_string() => (bound, context),
             // While the statement is being prepared, there is no value yet.
             (Some(field_type), _) | (None, Some(ParameterContext { ty: field_type, .. })) => {
@@ -147,6 +216,14 @@ impl Binder<'_> {
         }
     }
 
+    /// Returns the operand that a column of a site's template stands for.
+    pub fn site_operand(&self, name: &ast::ColumnName) -> Option<Expr> {
+        self.site_operands.first()?;
+        self.site_operands.get(name.name.parse::<usize>().ok()?).cloned()
+    }
+}
+
+impl Binder<'_> {
     /// Binds values that are converted to one type, such as the operands of `+` or the arguments of COALESCE.
     /// Parameters take their type from the other values. The operands from position `first_branch` on are
     /// evaluated only if they are needed.
@@ -171,7 +248,7 @@ impl Binder<'_> {
             return Ok(bound);
         }
         let context = if untyped.len() == operands.len() {
-            self.parameter_context.clone()
+            self.params.context.clone()
         } else {
             exact_context(bound.iter().map(Expr::field_type), first_branch == Some(0))
         };
@@ -188,7 +265,9 @@ impl Binder<'_> {
         column: &FieldType,
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
-        if let Some(bound) = self.bind_assigned_site(value, column) {
+        if let Some(bound) =
+            self.recorder.bind_assigned_site(self.ctx, &self.views, &mut self.facts, value, column)
+        {
             return Ok(bound);
         }
         if column.tp != MysqlType::Json
@@ -211,9 +290,9 @@ impl Binder<'_> {
         context: Option<ParameterContext>,
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
-        let saved = std::mem::replace(&mut self.parameter_context, context);
+        let saved = std::mem::replace(&mut self.params.context, context);
         let bound = self.bind_expr(expr, names);
-        self.parameter_context = saved;
+        self.params.context = saved;
         bound
     }
 }

@@ -1,11 +1,12 @@
 //! Records how the names of a query resolve, so that the query can be printed in canonical form.
 
-use super::query::select::BoundItem;
-use super::scope::{Clause, names_equal};
-use super::{Binder, ExprScope};
-use crate::plan::schema::OutputColumn;
 use rutile_parser::ast::{ColumnName, ResolvedColumn};
 use rutile_parser::{NameCase, ast};
+
+use super::ExprScope;
+use super::query::select::BoundItem;
+use super::scope::{Clause, names_equal};
+use crate::plan::schema::OutputColumn;
 
 /// Returns a column's canonical name, which includes the database unless the table has an alias.
 pub(super) fn qualified_name(case: NameCase, column: &OutputColumn) -> ColumnName {
@@ -19,10 +20,34 @@ pub(super) fn qualified_name(case: NameCase, column: &OutputColumn) -> ColumnNam
     }
 }
 
-impl Binder<'_> {
+/// Records how names resolve while the query of a new view is bound. By default it records nothing.
+#[derive(Default)]
+pub(super) struct NameRecorder {
+    resolved: Option<ast::ResolvedNames>,
+}
+
+impl NameRecorder {
+    /// Returns a recorder that records.
+    pub fn start(case: NameCase) -> Self {
+        NameRecorder { resolved: Some(ast::ResolvedNames::new(case)) }
+    }
+
+    pub fn is_recording(&self) -> bool {
+        self.resolved.is_some()
+    }
+
+    /// Returns the recorded names, or `None` if nothing is being recorded.
+    pub fn get_mut(&mut self) -> Option<&mut ast::ResolvedNames> {
+        self.resolved.as_mut()
+    }
+
+    pub fn finish(self) -> ast::ResolvedNames {
+        self.resolved.unwrap_or_default()
+    }
+
     /// Records the resolution of a column name in an expression.
-    pub(super) fn record_column(&mut self, name: &ColumnName, names: &ExprScope<'_>) {
-        if let Some(resolved) = &mut self.resolved_names
+    pub fn record_column(&mut self, name: &ColumnName, names: &ExprScope<'_>) {
+        if let Some(resolved) = self.get_mut()
             && let Some(target) = resolve_column(resolved.name_case(), name, names)
         {
             resolved.record_column(name, target);
@@ -31,14 +56,14 @@ impl Binder<'_> {
 
     /// Records a name that resolves to a select list item. In ORDER BY it is printed as the item's
     /// expression, unless the item is aggregated or is an alias in a grouped query.
-    pub(super) fn record_item(
+    pub fn record_item(
         &mut self,
         name: &ColumnName,
         item: &BoundItem,
         items: &[BoundItem],
         names: &ExprScope<'_>,
     ) {
-        let Some(resolved) = &mut self.resolved_names else { return };
+        let Some(resolved) = self.get_mut() else { return };
         let calls = names.aggregates.iter().flat_map(|aggregates| &aggregates.calls);
         let item_columns = item.expr.columns();
         let is_aggregated = calls.into_iter().any(|call| item_columns.contains(&call.output.id));
@@ -60,12 +85,12 @@ impl Binder<'_> {
     }
 
     /// Records the columns that a wildcard expands to.
-    pub(super) fn record_wildcard<'c>(
+    pub fn record_wildcard<'c>(
         &mut self,
         item: &ast::SelectItem,
         columns: impl Iterator<Item = &'c OutputColumn>,
     ) {
-        if let Some(resolved) = &mut self.resolved_names {
+        if let Some(resolved) = self.get_mut() {
             let case = resolved.name_case();
             resolved.record_wildcard(item, columns.map(|column| qualified_name(case, column)).collect());
         }

@@ -9,11 +9,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::scope::Scope;
-use crate::plan::{AsOf, Definer, TableUse};
 use rutile_auth::Privileges;
 use rutile_parser::ast;
 use rutile_schema::model::{TableInfo, ViewInfo};
+
+use super::mode::ScanPurpose;
+use super::scope::Scope;
+use crate::plan::{AsOf, Definer, TableUse};
 
 /// A column of one table reference.
 #[derive(Debug, Clone, Copy)]
@@ -63,9 +65,24 @@ pub(super) struct UseRecorder {
     reads: Rc<RefCell<Vec<ColumnRef>>>,
     /// The views being bound, outermost first.
     views: Vec<OpenView>,
+    /// The account needs at least one of these privileges on each table that the statement may modify.
+    target_privileges: &'static [Privileges],
 }
 
 impl UseRecorder {
+    /// Sets the privileges of which the account needs at least one on each table that UPDATE or DELETE names.
+    pub fn set_target_privileges(&mut self, one_of: &'static [Privileges]) {
+        self.target_privileges = one_of;
+    }
+
+    /// Returns the privileges of which the account needs at least one before a table's name is resolved.
+    pub fn privileges_to_resolve(&self, purpose: ScanPurpose) -> &'static [Privileges] {
+        match purpose {
+            ScanPurpose::Modify => self.target_privileges,
+            ScanPurpose::Read => &[Privileges::SELECT],
+        }
+    }
+
     /// Adds a reference to a table or view, and returns its index.
     pub fn add(&mut self, db: &str, table: &Arc<TableInfo>) -> usize {
         let used = TableUse {

@@ -10,19 +10,19 @@ use std::sync::Arc;
 use rutile_auth::{AccountName, Privileges};
 use rutile_error::{Error, Result};
 use rutile_expr::Expr;
-use rutile_parser::ast::{self, CheckOption, ViewAlgorithm};
+use rutile_parser::ast;
+use rutile_parser::ast::ViewAlgorithm;
 use rutile_schema::model::{TableId, TableInfo, ViewInfo};
-use rutile_types::{Charset, Collation};
+use rutile_types::Charset;
 
-use super::dml::update::{DmlSource, find_source_column};
-use super::dml::view_check::ViewCondition;
+use super::mode::{BindMode, ScanPurpose};
 use super::query::from::BoundFrom;
-use super::query::locking::{LockableTable, for_each_scan};
-use super::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal, names_table};
-use super::{BindContext, Binder, ExprScope, ScanPurpose};
+use super::query::locking::LockableTable;
+use super::resolved_names::NameRecorder;
+use super::scope::{Clause, Scope, ScopeChain};
+use super::{BindContext, Binder, ExprScope};
 use crate::plan::RoutineUse;
-use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
-use crate::plan::logical::{LogicalPlan, LogicalScan};
+use crate::plan::logical::LogicalPlan;
 use crate::plan::privileges::definer_access;
 use crate::plan::schema::{ColumnId, OutputColumn};
 
@@ -47,14 +47,14 @@ pub fn resolve_view(
     ctx: BindContext<'_>,
 ) -> Result<ViewQuery> {
     let mut binder = Binder::new(ctx, 0);
-    binder.resolved_names = Some(ast::ResolvedNames::new(ctx.schema.name_case()));
-    binder.redefined_view = replaced;
-    binder.checks_grouping = false;
+    binder.resolved_names = NameRecorder::start(ctx.schema.name_case());
+    binder.views.redefined = replaced;
+    binder.mode.checks_grouping = false;
     let plan = ctx.eval.interruptible(|| binder.bind_query(query, None))?;
     Ok(ViewQuery {
         columns: plan.schema().columns.clone(),
-        resolved_names: binder.resolved_names.take().unwrap_or_default(),
-        routines: binder.routines,
+        resolved_names: binder.resolved_names.finish(),
+        routines: binder.routines.finish(),
     })
 }
 
@@ -66,9 +66,11 @@ pub fn resolve_view(
 pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> Result<Vec<OutputColumn>> {
     let Some(view) = &table.view else { return Ok(Vec::new()) };
     let mut binder = Binder::new(ctx, 0);
-    binder.allows_missing_definer = true;
-    binder.checks_grouping = false;
-    let from = ctx.eval.interruptible(|| binder.bind_view(db, table, view, &table.name))?;
+    binder.views.allows_missing_definer = true;
+    binder.mode.checks_grouping = false;
+    let from = ctx
+        .eval
+        .interruptible(|| bind_view(&mut binder, NamedView { db, table, view, alias: &table.name }))?;
     Ok(from.plan.schema().columns.clone())
 }
 
@@ -82,9 +84,10 @@ pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> R
 pub fn check_view_sources(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> Result<()> {
     let Some(view) = &table.view else { return Ok(()) };
     let mut binder = Binder::new(ctx, 0);
-    binder.checks_grouping = false;
+    binder.mode.checks_grouping = false;
     let view = ViewInfo { by_invoker: true, ..ViewInfo::clone(view) };
-    ctx.eval.interruptible(|| binder.bind_view(db, table, &view, &table.name))?;
+    ctx.eval
+        .interruptible(|| bind_view(&mut binder, NamedView { db, table, view: &view, alias: &table.name }))?;
     binder.uses.read_all_view_columns();
     let accounts = ctx.schema.accounts();
     let mut is_allowed = true;
@@ -92,7 +95,7 @@ pub fn check_view_sources(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>
         is_allowed &=
             used.definer.iter().all(|definer| used.check(&definer_access(definer, accounts)).is_ok());
     }
-    for RoutineUse { db, routine, definer: caller, .. } in &binder.routines {
+    for RoutineUse { db, routine, definer: caller, .. } in &binder.routines.finish() {
         let definer = routine.routine().filter(|info| !info.by_invoker).map(|_| &routine.definer);
         for account @ (user, host) in caller.as_deref().into_iter().chain(definer) {
             if accounts.resolve_definer(&AccountName::new(user, host)).is_none() {
@@ -132,194 +135,46 @@ fn parse_view_query(view: &ViewInfo) -> Result<ast::Query> {
     }
 }
 
-/// State for a statement that modifies rows through views.
+/// The views whose queries are being bound. `UseRecorder` tracks whose privileges apply inside them.
 #[derive(Default)]
-pub(super) struct ViewTargets {
-    /// Row keys of the tables in the FROM clause being bound.
-    pub keys: Vec<ColumnId>,
-    pub views: Vec<TargetView>,
-    /// View columns that are computed rather than base table columns.
-    computed: Vec<ColumnId>,
-    /// View columns that only add a COLLATE clause to a column, each with that column.
-    collated: Vec<(ColumnId, ColumnId)>,
-    /// The WHERE and ON conditions of the view being bound.
-    pub conditions: Vec<ViewCondition>,
-    /// The conditions that modified rows must satisfy.
-    checks: Vec<ViewCondition>,
-    /// Whether an enclosing view has WITH CASCADED CHECK OPTION.
-    cascades: bool,
+pub(super) struct ViewStack {
+    /// The views being bound, outermost first.
+    open: Vec<TableId>,
+    /// A view that is being redefined; names do not resolve to it.
+    redefined: Option<TableId>,
+    /// Whether views whose definer does not exist are accepted. Set when the result is for internal use.
+    allows_missing_definer: bool,
 }
 
-impl ViewTargets {
-    /// Returns the column that an assignment to `column` changes.
-    pub fn assigned_column(&self, column: ColumnId) -> ColumnId {
-        self.collated.iter().find(|(collated, _)| *collated == column).map_or(column, |(_, base)| *base)
+impl ViewStack {
+    /// Returns whether the text being bound belongs to a view.
+    pub fn in_view(&self) -> bool {
+        !self.open.is_empty()
     }
-}
 
-/// A view among the tables of a DML statement.
-pub(super) struct TargetView {
-    /// `db.view`
-    pub name: String,
-    db: String,
-    /// Index of the view's entry in `Plan::uses`.
-    reference: usize,
-    alias: String,
-    /// Row key columns of the view's base tables.
-    keys: Vec<ColumnId>,
-    /// Whether the view joins several tables.
-    is_join: bool,
-    pub checks: Vec<ViewCondition>,
-}
+    pub fn is_being_redefined(&self, table: TableId) -> bool {
+        self.redefined == Some(table)
+    }
 
-/// Binder state that is saved while a view's query is bound, as the query must not see the enclosing
-/// statement.
-struct SavedState {
-    ctes: Vec<Rc<super::query::CteScope>>,
-    literal_collation: Option<Collation>,
-    client_charset: Charset,
-    resolved_names: Option<ast::ResolvedNames>,
-    purpose: ScanPurpose,
-}
-
-/// The plan and columns of a bound view.
-struct BoundView {
-    plan: LogicalPlan,
-    columns: Vec<OutputColumn>,
-    is_join: bool,
-}
-
-impl Binder<'_> {
-    /// Binds a view reference in FROM.
-    pub(super) fn bind_view(
-        &mut self,
-        db: &str,
-        table: &Arc<TableInfo>,
-        view: &ViewInfo,
-        alias: &str,
-    ) -> Result<BoundFrom> {
-        if self.views.contains(&table.id) {
+    /// Fails if a view references itself, or if it runs with the privileges of a definer that does not exist.
+    fn check_can_enter(&self, ctx: BindContext<'_>, named: NamedView<'_>) -> Result<()> {
+        let NamedView { db, table, view, .. } = named;
+        if self.open.contains(&table.id) {
             return Err(Error::ViewRecursion { db: db.to_owned(), view: table.name.clone() });
         }
         let (user, host) = &view.definer;
-        let definer = AccountName::new(user, host);
-        if !view.by_invoker
-            && !self.allows_missing_definer
-            && self.ctx.schema.accounts().resolve_definer(&definer).is_none()
-        {
+        let needs_definer = !view.by_invoker && !self.allows_missing_definer;
+        if needs_definer && ctx.schema.accounts().resolve_definer(&AccountName::new(user, host)).is_none() {
             return Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() });
         }
-        let query = parse_view_query(view)?;
-        let client_charset = Charset::from_name(&view.client_charset).unwrap_or(Charset::Utf8mb4);
-        self.views.push(table.id);
-        let saved = SavedState {
-            ctes: std::mem::take(&mut self.ctes),
-            literal_collation: self.literal_collation.replace(view.collation),
-            client_charset: std::mem::replace(&mut self.client_charset, client_charset),
-            resolved_names: self.resolved_names.take(),
-            purpose: self.purpose,
-        };
-        let reference = self.uses.add(db, table);
-        let is_merged = view.algorithm != ViewAlgorithm::TempTable && is_mergeable(&query);
-        let select = match &query.body {
-            // ORDER BY can read a column of the view through its alias.
-            ast::SetExpr::Select(select)
-                if is_merged && (query.order_by.is_empty() || self.purpose == ScanPurpose::Modify) =>
-            {
-                Some(&**select)
-            }
-            _ => None,
-        };
-        self.uses.enter_view(reference, view, select);
-        let saved_tables = std::mem::take(&mut self.lockable);
-        let bound = match self.purpose {
-            ScanPurpose::Read => self.bind_as_derived(&query),
-            ScanPurpose::Modify => self.bind_target_view(&query, view, (db, table), alias, reference),
-        };
-        self.lockable = saved_tables;
-        // A locking clause on a view applies to the tables that MySQL would merge into the statement.
-        let merged_tables = std::mem::take(&mut self.block_tables).into_iter().filter(|_| is_merged);
-        let references = merged_tables.flat_map(|table| table.references).collect();
-        self.lockable.push(LockableTable { alias: alias.to_owned(), references });
-        (self.ctes, self.purpose, self.client_charset) = (saved.ctes, saved.purpose, saved.client_charset);
-        (self.literal_collation, self.resolved_names) = (saved.literal_collation, saved.resolved_names);
-        self.uses.leave_view();
-        self.views.pop();
-        let BoundView { mut plan, columns, .. } = bound.map_err(|error| self.view_error(error, db, table))?;
-        if is_merged && self.purpose == ScanPurpose::Read {
-            self.mark_merged_query(&mut plan);
-        }
-        match view.algorithm {
-            ViewAlgorithm::TempTable => self.describe_materialized(&plan),
-            ViewAlgorithm::Undefined | ViewAlgorithm::Merge => self.describe_derived(&plan, &query),
-        }
-        if columns.len() != table.columns.len() {
-            return Err(Error::ViewInvalid { view: format!("{db}.{}", table.name) });
-        }
-        let view_columns = table.columns.iter().zip(columns).map(|(info, column)| OutputColumn {
-            name: info.name.clone(),
-            table: alias.to_owned(),
-            db: db.to_owned(),
-            org_table: table.name.clone(),
-            org_name: info.name.clone(),
-            // A built-in view stands for a table.
-            coercibility: if table.id.0 < 0 {
-                rutile_expr::Coercibility::Implicit
-            } else {
-                column.coercibility
-            },
-            ..column
-        });
-        let mut scope = Scope::new(self.ctx.schema.name_case());
-        scope.add_table(db, alias, view_columns.map(|column| (column, true)))?;
-        self.uses.track(&mut scope, reference, 0..);
-        Ok(BoundFrom { plan, scope })
-    }
-
-    /// Binds a view whose rows are modified.
-    fn bind_target_view(
-        &mut self,
-        query: &ast::Query,
-        view: &ViewInfo,
-        (db, table): (&str, &TableInfo),
-        alias: &str,
-        reference: usize,
-    ) -> Result<BoundView> {
-        let first_key = self.view_targets.keys.len();
-        let conditions = std::mem::take(&mut self.view_targets.conditions);
-        let cascades = self.view_targets.cascades;
-        self.view_targets.cascades |= view.check == Some(CheckOption::Cascaded);
-        let bound = match view.algorithm {
-            ViewAlgorithm::TempTable => self.bind_as_derived(query),
-            ViewAlgorithm::Undefined | ViewAlgorithm::Merge => self.bind_merged(query),
-        };
-        self.view_targets.cascades = cascades;
-        let view_conditions = std::mem::replace(&mut self.view_targets.conditions, conditions);
-        if view.check.is_some() || cascades {
-            self.view_targets.checks.extend(view_conditions);
-        }
-        let bound = bound?;
-        if self.views.len() > 1 {
-            return Ok(bound);
-        }
-        let keys = self.view_targets.keys[first_key..].to_vec();
-        self.view_targets.views.push(TargetView {
-            name: format!("{db}.{}", table.name),
-            db: db.to_owned(),
-            reference,
-            alias: alias.to_owned(),
-            keys,
-            is_join: bound.is_join,
-            checks: std::mem::take(&mut self.view_targets.checks),
-        });
-        Ok(bound)
+        Ok(())
     }
 
     /// Converts a resolution error in a view's query to `ViewInvalid`. A missing table is reported unchanged
     /// while a view is being redefined.
     fn view_error(&self, error: Error, db: &str, table: &TableInfo) -> Error {
         match error {
-            Error::NoSuchTable { .. } if self.redefined_view.is_some() => error,
+            Error::NoSuchTable { .. } if self.redefined.is_some() => error,
             Error::NoSuchTable { .. }
             | Error::BadDb { .. }
             | Error::BadField { .. }
@@ -332,230 +187,163 @@ impl Binder<'_> {
             other => other,
         }
     }
-
-    /// Merges a view: binds its tables and condition, and returns its columns, which are base table columns
-    /// or computed ones.
-    fn bind_merged(&mut self, query: &ast::Query) -> Result<BoundView> {
-        let ast::SetExpr::Select(select) = &query.body else { return self.bind_as_derived(query) };
-        if !preserves_base_rows(query) {
-            return self.bind_as_derived(query);
-        }
-        let BoundFrom { mut plan, scope } = self.bind_from(&select.from, None)?;
-        let is_join = scope.tables.len() > 1;
-        let chain = Rc::new(ScopeChain::new(scope, None));
-        if let Some(condition) = &select.where_ {
-            plan = self.bind_where(plan, condition, &chain)?;
-        }
-        let mut names = ExprScope::new(&chain, Clause::FieldList);
-        let mut columns = Vec::with_capacity(select.items.len());
-        let mut computed = Vec::new();
-        for item in &select.items {
-            let ast::SelectItem::Expr { expr, title, .. } = item else {
-                return Err(Error::internal("stored view definition contains an unexpanded *"));
-            };
-            let position = self.uses.position();
-            let mut bound = self.bind_expr(expr, &mut names)?;
-            self.mark_merged(&mut bound);
-            columns.push(match (&bound, expr) {
-                (Expr::Column { .. }, ast::Expr::Column(name)) => chain.resolve(name, names.clause)?.clone(),
-                _ => {
-                    let column = self.output(title, bound.field_type().clone());
-                    let column = self.described_item(column, &bound, false);
-                    let base = collated_column(expr, &bound).map(|id| self.view_targets.assigned_column(id));
-                    match base.filter(|base| !self.view_targets.computed.contains(base)) {
-                        Some(base) => self.view_targets.collated.push((column.id, base)),
-                        None => self.view_targets.computed.push(column.id),
-                    }
-                    computed.push((bound, column.clone()));
-                    column
-                }
-            });
-            self.uses.end_select_item(select, position);
-        }
-        for apply in std::mem::take(&mut names.applies) {
-            plan = self.apply(plan, apply)?;
-        }
-        if !computed.is_empty() {
-            plan = crate::plan::exprs::append_columns(plan, computed);
-        }
-        Ok(BoundView { plan, columns, is_join })
-    }
-
-    /// Binds a view's query as a derived table, whose rows cannot be modified.
-    fn bind_as_derived(&mut self, query: &ast::Query) -> Result<BoundView> {
-        self.purpose = ScanPurpose::Read;
-        let plan = self.bind_query(query, None)?;
-        let columns = plan.schema().columns.clone();
-        Ok(BoundView { plan, columns, is_join: false })
-    }
-
-    /// Returns the scans of a DML statement's FROM clause whose rows it can modify.
-    pub(super) fn modifiable_scans(&self, plan: &mut LogicalPlan) -> Vec<LogicalScan> {
-        let mut scans = Vec::new();
-        for_each_scan(plan, &mut |scan| {
-            if scan.schema.ids().any(|id| self.view_targets.keys.contains(&id)) {
-                scans.push(scan.clone());
-            }
-        });
-        scans
-    }
-
-    /// Returns the error for an assignment to a column that is not a base table column.
-    pub(super) fn not_updatable(&self, column: &OutputColumn) -> Error {
-        if self.view_targets.computed.contains(&column.id) {
-            Error::ColumnNotUpdatable { column: column.name.clone() }
-        } else {
-            Error::NonUpdatableTable { table: column.table.clone(), statement: "UPDATE" }
-        }
-    }
-
-    /// Returns the index of the scan that a DELETE target names, or `None` if there is no such table.
-    pub(super) fn delete_target(
-        &self,
-        scans: &[LogicalScan],
-        name: &ast::ObjectName,
-    ) -> Result<Option<usize>> {
-        let target = (name.schema.as_deref(), name.name.as_str());
-        let is_named = |db: &str, alias: &str| names_table(self.ctx.schema.name_case(), target, (db, alias));
-        let views = &self.view_targets.views;
-        let Some(view) = views.iter().find(|view| is_named(&view.db, &view.alias)) else {
-            let is_target = |scan: &LogicalScan| {
-                is_named(&scan.db, &scan.alias) && !views.iter().any(|view| view.has_base_scan(scan))
-            };
-            return Ok(scans.iter().position(is_target));
-        };
-        match scans.iter().position(|scan| view.has_base_scan(scan)) {
-            None => Err(Error::NonUpdatableTable { table: view.alias.clone(), statement: "DELETE" }),
-            Some(_) if view.is_join => Err(Error::DeleteFromJoinView { view: view.name.clone() }),
-            position => Ok(position),
-        }
-    }
-
-    /// Applies `updatable_views_with_limit` to an UPDATE or DELETE with LIMIT that changes the scan `target`. A view
-    /// identifies the rows only if it has all columns of the table, or of a unique key that cannot be NULL.
-    pub(super) fn check_view_key(
-        &self,
-        source: &DmlSource,
-        target: usize,
-        statement: &'static str,
-    ) -> Result<()> {
-        let Some(view) = self.view_targets.views.first() else { return Ok(()) };
-        let table = &source.scans[target].table;
-        let mut is_selected = vec![false; table.columns.len()];
-        for ScopeColumn { column, .. } in &source.chain.scope.columns {
-            let base = find_source_column(&source.scans, self.view_targets.assigned_column(column.id));
-            if let Some(flag) =
-                base.filter(|base| base.0 == target).and_then(|base| is_selected.get_mut(base.1))
-            {
-                *flag = true;
-            }
-        }
-        let has_key = table.indexes.iter().filter(|index| index.unique).any(|index| {
-            index
-                .columns
-                .iter()
-                .all(|part| is_selected[part.offset] && table.columns[part.offset].ty.not_null)
-        });
-        if has_key || table.visible_columns().all(|(offset, _)| is_selected[offset]) {
-            return Ok(());
-        }
-        if !self.ctx.settings.updatable_views_with_limit {
-            return Err(Error::NonUpdatableTable { table: view.alias.clone(), statement });
-        }
-        let note = Error::ViewWithoutKey;
-        self.ctx.eval.note(&note);
-        Ok(())
-    }
-
-    /// Resolves the base table of an INSERT into a view. `listed` is the column list; `None` means all
-    /// columns.
-    pub(super) fn bind_insert_view(
-        &mut self,
-        name: &ast::ObjectName,
-        column_list: Option<&[String]>,
-        required: Privileges,
-        statement: &'static str,
-    ) -> Result<InsertTarget<LogicalPlan>> {
-        self.purpose = ScanPurpose::Modify;
-        let factor = ast::TableFactor::new(name.clone());
-        let subqueries = self.subqueries.len();
-        let bound = self.bind_from(&[ast::TableRef::Table(factor)], None);
-        self.purpose = ScanPurpose::Read;
-        let BoundFrom { mut plan, scope } = bound?;
-        let scans = self.modifiable_scans(&mut plan);
-        let mut tables = 0;
-        count_sources(&plan, &mut tables);
-        let view = self
-            .view_targets
-            .views
-            .pop()
-            .ok_or_else(|| Error::internal("insert target was not bound as a view"))?;
-        if view.is_join && statement == "LOAD" {
-            return Err(Error::NonUpdatableTable { table: name.name.clone(), statement });
-        }
-        if view.is_join && column_list.is_none() {
-            return Err(Error::JoinViewWithoutColumns { view: view.name });
-        }
-        let not_insertable = || Error::NotInsertable { table: name.name.clone(), statement };
-        let is_listed = |column: &str| {
-            column_list.is_none_or(|listed| listed.iter().any(|name| names_equal(name, column)))
-        };
-        let mut computed = scope.columns.iter().filter(|c| self.view_targets.computed.contains(&c.column.id));
-        if let Some(computed) = computed.find(|c| is_listed(&c.column.name)) {
-            return Err(Error::ColumnNotUpdatable { column: computed.column.name.clone() });
-        }
-        if !self.view_targets.computed.is_empty() || scans.is_empty() || tables != scans.len() {
-            return Err(not_insertable());
-        }
-        let mut columns: Vec<(usize, TargetColumn)> = Vec::with_capacity(scope.columns.len());
-        for ScopeColumn { column, .. } in &scope.columns {
-            let base = self.view_targets.assigned_column(column.id);
-            let owner = find_source_column(&scans, base).ok_or_else(not_insertable)?;
-            if columns.iter().any(|(scan, other)| (*scan, other.offset) == owner) {
-                return Err(not_insertable());
-            }
-            let name = column.name.clone();
-            let offset = owner.1;
-            columns.push((owner.0, TargetColumn { name, offset, in_default_list: true }));
-        }
-        let mut target_scans: Vec<usize> =
-            columns.iter().filter(|(_, column)| is_listed(&column.name)).map(|(scan, _)| *scan).collect();
-        target_scans.dedup();
-        let target = match target_scans[..] {
-            [] => 0,
-            [index] => index,
-            _ => return Err(Error::ViewMultiUpdate { view: view.name }),
-        };
-        if view.is_join && required.has(Privileges::DELETE) {
-            return Err(Error::DeleteFromJoinView { view: view.name });
-        }
-        let scan = &scans[target];
-        let checks = view.checks.iter().map(|condition| self.inserted_row_check(condition, scan, &scans));
-        let checks: Vec<RowCheck<LogicalPlan>> = checks.collect::<Result<_>>()?;
-        if checks.is_empty() {
-            self.subqueries.truncate(subqueries);
-        }
-        self.uses.record_write(scan.reference, required);
-        let columns: Vec<TargetColumn> =
-            columns.into_iter().filter(|(scan, _)| *scan == target).map(|(_, column)| column).collect();
-        let has_auto_increment =
-            columns.iter().any(|column| scan.table.columns[column.offset].auto_increment);
-        Ok(InsertTarget {
-            db: scan.db.clone(),
-            table: Arc::clone(&scan.table),
-            name: name.name.clone(),
-            columns,
-            view: Some(InsertView { name: view.name, checks, has_auto_increment }),
-            reference: view.reference,
-        })
-    }
 }
 
-impl TargetView {
-    /// Returns whether `scan` reads one of the view's base tables.
-    pub fn has_base_scan(&self, scan: &LogicalScan) -> bool {
-        scan.schema.ids().any(|id| self.keys.contains(&id))
+/// A view as a FROM clause names it.
+#[derive(Clone, Copy)]
+pub(super) struct NamedView<'v> {
+    pub db: &'v str,
+    pub table: &'v Arc<TableInfo>,
+    pub view: &'v ViewInfo,
+    pub alias: &'v str,
+}
+
+/// The plan and columns of a bound view.
+struct BoundView {
+    plan: LogicalPlan,
+    columns: Vec<OutputColumn>,
+    is_join: bool,
+}
+
+/// Binds a view reference in FROM.
+pub(super) fn bind_view(binder: &mut Binder<'_>, named: NamedView<'_>) -> Result<BoundFrom> {
+    binder.views.check_can_enter(binder.ctx, named)?;
+    let NamedView { db, table, view, alias } = named;
+    let query = parse_view_query(view)?;
+    let view_mode = BindMode {
+        literal_collation: Some(view.collation),
+        client_charset: Charset::from_name(&view.client_charset).unwrap_or(Charset::Utf8mb4),
+        ..binder.mode
+    };
+    // The view's query must not see the enclosing statement.
+    binder.views.open.push(table.id);
+    let outer_ctes = binder.ctes.hide_after(0);
+    let outer_names = std::mem::take(&mut binder.resolved_names);
+    let reference = binder.uses.add(db, table);
+    let is_merged = view.algorithm != ViewAlgorithm::TempTable && is_mergeable(&query);
+    let select = match &query.body {
+        // ORDER BY can read a column of the view through its alias.
+        ast::SetExpr::Select(select)
+            if is_merged && (query.order_by.is_empty() || binder.mode.purpose == ScanPurpose::Modify) =>
+        {
+            Some(&**select)
+        }
+        _ => None,
+    };
+    binder.uses.enter_view(reference, view, select);
+    let outer_tables = binder.nesting.replace_lockable(Vec::new());
+    let bound = binder.with_mode(view_mode, |binder| match binder.mode.purpose {
+        ScanPurpose::Read => bind_as_derived(binder, &query),
+        ScanPurpose::Modify => bind_target_view(binder, &query, named, reference),
+    });
+    binder.nesting.replace_lockable(outer_tables);
+    // A locking clause on a view applies to the tables that MySQL would merge into the statement.
+    let merged_tables = binder.nesting.take_last_block_tables().into_iter().filter(|_| is_merged);
+    let references = merged_tables.flat_map(|table| table.references).collect();
+    binder.nesting.add_lockable(LockableTable { alias: alias.to_owned(), references });
+    binder.ctes.unhide(0, outer_ctes);
+    binder.resolved_names = outer_names;
+    binder.uses.leave_view();
+    binder.views.open.pop();
+    let BoundView { mut plan, columns, .. } =
+        bound.map_err(|error| binder.views.view_error(error, db, table))?;
+    if is_merged && binder.mode.purpose == ScanPurpose::Read {
+        binder.routines.mark_merged_query(&binder.variables, &mut plan);
     }
+    match view.algorithm {
+        ViewAlgorithm::TempTable => binder.facts.describe_materialized(&plan),
+        ViewAlgorithm::Undefined | ViewAlgorithm::Merge => binder.facts.describe_derived(&plan, &query),
+    }
+    if columns.len() != table.columns.len() {
+        return Err(Error::ViewInvalid { view: format!("{db}.{}", table.name) });
+    }
+    let view_columns = table.columns.iter().zip(columns).map(|(info, column)| OutputColumn {
+        name: info.name.clone(),
+        table: alias.to_owned(),
+        db: db.to_owned(),
+        org_table: table.name.clone(),
+        org_name: info.name.clone(),
+        // A built-in view stands for a table.
+        coercibility: if table.id.0 < 0 { rutile_expr::Coercibility::Implicit } else { column.coercibility },
+        ..column
+    });
+    let mut scope = Scope::new(binder.ctx.schema.name_case());
+    scope.add_table(db, alias, view_columns.map(|column| (column, true)))?;
+    binder.uses.track(&mut scope, reference, 0..);
+    Ok(BoundFrom { plan, scope })
+}
+
+/// Binds a view whose rows are modified.
+fn bind_target_view(
+    binder: &mut Binder<'_>,
+    query: &ast::Query,
+    named: NamedView<'_>,
+    reference: usize,
+) -> Result<BoundView> {
+    let outer = binder.view_targets.enter_view(named.view);
+    let bound = match named.view.algorithm {
+        ViewAlgorithm::TempTable => bind_as_derived(binder, query),
+        ViewAlgorithm::Undefined | ViewAlgorithm::Merge => bind_merged(binder, query),
+    };
+    let keys = binder.view_targets.leave_view(named.view, outer);
+    let bound = bound?;
+    let is_named_by_statement = binder.views.open.len() == 1;
+    if is_named_by_statement {
+        binder.view_targets.add_view(named, reference, keys, bound.is_join);
+    }
+    Ok(bound)
+}
+
+/// Merges a view: binds its tables and condition, and returns its columns, which are base table columns
+/// or computed ones.
+fn bind_merged(binder: &mut Binder<'_>, query: &ast::Query) -> Result<BoundView> {
+    let ast::SetExpr::Select(select) = &query.body else { return bind_as_derived(binder, query) };
+    if !preserves_base_rows(query) {
+        return bind_as_derived(binder, query);
+    }
+    let BoundFrom { mut plan, scope } = binder.bind_from(&select.from, None)?;
+    let is_join = scope.tables.len() > 1;
+    let chain = Rc::new(ScopeChain::new(scope, None));
+    if let Some(condition) = &select.where_ {
+        plan = binder.bind_where(plan, condition, &chain)?;
+    }
+    let mut names = ExprScope::new(&chain, Clause::FieldList);
+    let mut columns = Vec::with_capacity(select.items.len());
+    let mut computed = Vec::new();
+    for item in &select.items {
+        let ast::SelectItem::Expr { expr, title, .. } = item else {
+            return Err(Error::internal("stored view definition contains an unexpanded *"));
+        };
+        let position = binder.uses.position();
+        let mut bound = binder.bind_expr(expr, &mut names)?;
+        binder.routines.mark_merged(&binder.variables, &mut bound);
+        columns.push(match (&bound, expr) {
+            (Expr::Column { .. }, ast::Expr::Column(name)) => chain.resolve(name, names.clause)?.clone(),
+            _ => {
+                let column = binder.ids.output(title, bound.field_type().clone());
+                let column = binder.facts.described_item(column, &bound, false);
+                binder.view_targets.add_expression_column(column.id, collated_column(expr, &bound));
+                computed.push((bound, column.clone()));
+                column
+            }
+        });
+        binder.uses.end_select_item(select, position);
+    }
+    for apply in std::mem::take(&mut names.applies) {
+        plan = apply.attach_to(plan);
+    }
+    if !computed.is_empty() {
+        plan = crate::plan::exprs::append_columns(plan, computed);
+    }
+    Ok(BoundView { plan, columns, is_join })
+}
+
+/// Binds a view's query as a derived table, whose rows cannot be modified.
+fn bind_as_derived(binder: &mut Binder<'_>, query: &ast::Query) -> Result<BoundView> {
+    let plan = binder
+        .with_mode(binder.mode.with_purpose(ScanPurpose::Read), |binder| binder.bind_query(query, None))?;
+    let columns = plan.schema().columns.clone();
+    Ok(BoundView { plan, columns, is_join: false })
 }
 
 /// Returns the column of a select list item of the form `column COLLATE name`.
@@ -563,19 +351,6 @@ fn collated_column(item: &ast::Expr, bound: &Expr) -> Option<ColumnId> {
     match (item, bound.args()) {
         (ast::Expr::Collate { .. }, [Expr::Column { index, .. }]) => Some(*index),
         _ => None,
-    }
-}
-
-/// Counts the tables and derived tables that a FROM clause joins.
-fn count_sources(plan: &LogicalPlan, count: &mut usize) {
-    match plan {
-        LogicalPlan::Filter { input, .. } | LogicalPlan::Project { input, .. } => count_sources(input, count),
-        LogicalPlan::Join(join) => {
-            count_sources(&join.left, count);
-            count_sources(&join.right, count);
-        }
-        LogicalPlan::Apply(apply) => count_sources(&apply.outer, count),
-        _ => *count += 1,
     }
 }
 

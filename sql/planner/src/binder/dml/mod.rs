@@ -2,6 +2,8 @@
 
 pub(crate) mod delete;
 pub(crate) mod insert;
-mod load;
+mod insert_view;
+pub(crate) mod load;
 pub(crate) mod update;
 pub(crate) mod view_check;
+pub(crate) mod view_targets;

@@ -1,10 +1,11 @@
 //! Binding of expressions: resolves column names, infers function types and inserts implicit casts.
 
 pub(super) mod full_text;
+pub(super) mod literal;
 mod operand;
 pub(super) mod search_key;
 pub(super) mod stored_function;
-mod vector;
+pub(super) mod vector;
 
 use rutile_error::{Error, Result};
 use rutile_expr::expr::resumable::is_conditional;
@@ -17,11 +18,24 @@ use rutile_types::field_type::Family;
 use rutile_types::time::interval::IntervalUnit;
 use rutile_types::{Collation, Datum, FieldType, MysqlType, SqlMode, Time, geometry};
 
-use self::search_key::SearchRole;
+use self::full_text::bind_match;
+use self::literal::bind_literal;
+use self::operand::bind_system_var;
+use self::search_key::{SearchRole, compute_ahead, search_role};
+use self::stored_function::bind_stored_function;
+use self::vector::{indexed_distance, is_vector_distance};
+use super::builder::op_name;
+use super::default::default_constant;
+use super::generic::bind_site;
+use super::json::bind_json_value;
+use super::mode::BindMode;
+use super::query::aggregate::bind_aggregate;
+use super::query::rollup::bind_grouping;
+use super::query::table::resolve_table;
+use super::query::window::bind_window_function;
+use super::types::cast_type;
 use super::{Binder, ExprScope, params};
 
-/// Maximum length of a row whose order comparison is expanded column by column.
-const ROW_CHAIN_MAX: usize = 16;
 /// The predicates whose result has the type of an ordinary integer.
 const INTEGER_PREDICATES: [&str; 6] =
     ["gtid_subset", "json_contains", "json_contains_path", "json_overlaps", "json_valid", "member_of"];
@@ -29,7 +43,7 @@ const INTEGER_PREDICATES: [&str; 6] =
 impl Binder<'_> {
     /// Binds a scalar expression.
     pub(super) fn bind_expr(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
-        let role = self.search_role(expr, names);
+        let role = search_role(self.ctx, expr, names);
         let parent_role = names.search_role;
         names.search_role = role;
         let mut bound = self.nested(|binder| binder.bind_node(expr, names));
@@ -37,32 +51,32 @@ impl Binder<'_> {
         if role == SearchRole::Operand
             && let Ok(value) = &mut bound
         {
-            self.compute_ahead(value, names.in_branch);
+            compute_ahead(&mut self.ids, &mut self.subqueries, value, names.in_branch);
         }
         bound
     }
 
     fn bind_node(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         use ast::Expr as E;
-        if let Some(bound) = self.bind_site(expr, names)? {
+        if let Some(bound) = bind_site(self, expr, names)? {
             return Ok(bound);
         }
         match expr {
             E::Literal(literal, position) => {
-                self.pin(*position);
-                self.bind_literal(literal)
+                self.recorder.pin(*position);
+                bind_literal(self.builder(), self.mode, literal)
             }
-            E::Column(name) => self.site_operand(name).map_or_else(|| self.bind_column(name, names), Ok),
-            E::Param(index) => Ok(self.bind_param(*index)),
-            E::UserVar(name) => self.bind_user_var(name),
-            E::SystemVar { scope, name } => self.bind_system_var(*scope, name),
+            E::Column(name) => {
+                self.params.site_operand(name).map_or_else(|| self.bind_column(name, names), Ok)
+            }
+            E::Param(index) => Ok(self.params.bind_param(self.ctx, *index)),
+            E::UserVar(name) => self.variables.bind_read(self.params.builder(self.ctx.eval), name),
+            E::SystemVar { scope, name } => bind_system_var(self.ctx, self.builder(), *scope, name),
             E::Assign { var, value } => {
                 self.properties.add(rutile_expr::SideEffect::Assigns);
                 self.ctx.eval.state.mark_execution_dependent();
                 let value = self.bind_expr(value, names)?;
-                self.variable_scales.record_assignment(var, value.field_type());
-                self.assigned_types
-                    .insert(var.to_lowercase(), value.field_type().clone().with_not_null(false));
+                self.variables.record_assignment(var, value.field_type());
                 let var = Expr::string(var, Collation::DEFAULT);
                 self.call("setvar", vec![var, value])
             }
@@ -71,7 +85,7 @@ impl Binder<'_> {
             E::IsNull { expr, negated } => {
                 let value = self.bind_expr(expr, names)?;
                 let test = self.call("is_null", vec![value])?;
-                self.negate_if(*negated, test)
+                self.builder().negate_if(*negated, test)
             }
             E::IsTruth { expr, truth, negated } => {
                 let value = self.bind_expr(expr, names)?;
@@ -81,7 +95,7 @@ impl Binder<'_> {
                     Truth::Unknown => "is_null",
                 };
                 let test = self.call(name, vec![value])?;
-                self.negate_if(*negated, test)
+                self.builder().negate_if(*negated, test)
             }
             E::Between { expr, low, high, negated } => self.bind_between(expr, low, high, *negated, names),
             E::InList { expr, list, negated } => self.bind_in_list(expr, list, *negated, names),
@@ -105,16 +119,16 @@ impl Binder<'_> {
                     None => {}
                 }
                 let test = self.call("like", args)?;
-                self.negate_if(*negated, test)
+                self.builder().negate_if(*negated, test)
             }
             E::Regexp { expr, pattern, negated } => {
                 let args = vec![self.bind_expr(expr, names)?, self.bind_expr(pattern, names)?];
                 let test = self.call("regexp", args)?;
-                self.negate_if(*negated, test)
+                self.builder().negate_if(*negated, test)
             }
             E::MemberOf { expr, array } => {
                 let args = vec![self.bind_expr(expr, names)?, self.bind_expr(array, names)?];
-                self.call("member_of", args).map(|test| self.mark_json_boolean(test))
+                self.call("member_of", args).map(|test| mark_json_boolean(self.mode, test))
             }
             E::Row(_) => Err(Error::OperandColumns { columns: 1 }),
             E::Case { operand, whens, else_ } => {
@@ -138,11 +152,11 @@ impl Binder<'_> {
                 if let ast::TypeName::Geometry(Some(target)) = ty.name {
                     return self.call(&format!("cast_as_{}", geometry::cast_name(target)), vec![value]);
                 }
-                let ty = self.cast_type(ty)?;
+                let ty = cast_type(self.ctx.eval, self.in_stored_definition(), ty)?;
                 spatial::check_cast(&value, &ty)?;
                 Ok(registry::explicit_cast(value, ty))
             }
-            E::JsonValue(value) => self.bind_json_value(value, names),
+            E::JsonValue(value) => bind_json_value(self, value, names),
             E::AtUtc(instant) => {
                 let value = self.bind_expr(instant, names)?;
                 let is_literal = matches!(**instant, E::Literal(ast::Literal::Temporal { .. }, _));
@@ -164,10 +178,10 @@ impl Binder<'_> {
             }
             E::Function(function) => {
                 let bound = self.bind_function(function, names)?;
-                if let Some(resolved) = &mut self.resolved_names {
+                if let Some(resolved) = self.resolved_names.get_mut() {
                     resolved.record_fsp(function, bound.field_type().decimals);
                 }
-                Ok(self.mark_json_boolean(bound))
+                Ok(mark_json_boolean(self.mode, bound))
             }
             E::Extract { unit, expr } => {
                 let value = self.bind_expr(expr, names)?;
@@ -200,8 +214,8 @@ impl Binder<'_> {
             E::Unit(unit) => Ok(unit_expr(*unit)),
             E::Default(Some(name)) => self.bind_default_function(name, names),
             E::Default(None) => Err(Error::not_supported("DEFAULT here")),
-            E::Values(name) => self.bind_values_function(name, names),
-            E::Match { columns, against, mode } => self.bind_match(columns, against, *mode, names),
+            E::Values(name) => bind_values_function(name, names),
+            E::Match { columns, against, mode } => bind_match(self, columns, against, *mode, names),
             other => Err(Error::internal(format!("cannot bind expression {other:?}"))),
         }
     }
@@ -219,7 +233,7 @@ impl Binder<'_> {
             let is_zero = self.call("=", vec![column.clone(), zero])?;
             return self.call("or", vec![bound, is_zero]);
         }
-        self.truth_value(bound)
+        self.builder().truth_value(bound)
     }
 
     /// Binds a scalar, a row constructor or a row subquery as a list of values.
@@ -241,53 +255,12 @@ impl Binder<'_> {
         }
     }
 
-    /// Builds a call of the named function, with MySQL's type inference.
-    pub(super) fn call(&self, name: &str, args: Vec<Expr>) -> Result<Expr> {
-        self.param_deriver.call(name, &args);
-        let args = match name {
-            "and" | "or" | "xor" | "not" | "is_true" | "is_false" => {
-                args.into_iter().map(|arg| self.truth_value(arg)).collect::<Result<_>>()?
-            }
-            _ => args,
-        };
-        registry::resolve(self.ctx.eval, name, args)
-    }
-
-    /// Joins conditions with `and` or `or`.
-    pub(super) fn connect(&self, name: &str, conditions: Vec<Expr>) -> Result<Expr> {
-        registry::connect(self.ctx.eval, name, conditions)
-    }
-
-    /// Converts a value that is used as a condition. A JSON value is true unless it is the number zero.
-    fn truth_value(&self, value: Expr) -> Result<Expr> {
-        match value.field_type().tp {
-            MysqlType::Json => self.call("<>", vec![value, Expr::int(0)]),
-            _ => Ok(value),
-        }
-    }
-
-    /// Makes the result of one of the [`INTEGER_PREDICATES`] convert to a JSON boolean. In a table definition it remains a
-    /// number, which is what existing rows and indexes hold.
-    fn mark_json_boolean(&self, mut value: Expr) -> Expr {
-        if let Expr::Call(call) = &mut value
-            && INTEGER_PREDICATES.contains(&call.func.name)
-            && !self.in_table_definition
-        {
-            call.field_type.boolean = true;
-        }
-        value
-    }
-
-    fn negate_if(&self, negated: bool, test: Expr) -> Result<Expr> {
-        if negated { self.call("not", vec![test]) } else { Ok(test) }
-    }
-
     fn bind_unary(&mut self, op: UnaryOp, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
         // A minus sign before digits is part of the literal, so -9223372036854775808 is a BIGINT.
         if let (UnaryOp::Neg, ast::Expr::Literal(ast::Literal::Int(value), position)) = (op, expr)
             && *value <= 1 << 63
         {
-            self.pin(*position);
+            self.recorder.pin(*position);
             return Ok(Expr::int((*value as i64).wrapping_neg()));
         }
         let value = self.bind_expr(expr, names)?;
@@ -315,10 +288,10 @@ impl Binder<'_> {
             let left = self.bind_row(left, names)?;
             let right = self.bind_row(right, names)?;
             if matches!(op, BinaryOp::Eq | BinaryOp::NullSafeEq | BinaryOp::Ne) {
-                return self.compare_rows(op, left, right);
+                return self.builder().compare_rows(op, left, right);
             }
             return with_operands(left, |left| {
-                with_operands(right, |right| self.compare_rows(op, left, right))
+                with_operands(right, |right| self.builder().compare_rows(op, left, right))
             });
         }
         match (op, left, right) {
@@ -349,37 +322,6 @@ impl Binder<'_> {
         if op == BinaryOp::JsonUnquote { self.call("json_unquote", vec![result]) } else { Ok(result) }
     }
 
-    /// Expands a row comparison such as `(a, b) = (c, d)` into column comparisons.
-    fn compare_rows(&self, op: BinaryOp, left: Vec<Expr>, right: Vec<Expr>) -> Result<Expr> {
-        if left.len() != right.len() {
-            return Err(Error::OperandColumns { columns: left.len() });
-        }
-        let compare = |name: &str| {
-            let pairs = left.iter().zip(&right).map(|(l, r)| self.call(name, vec![l.clone(), r.clone()]));
-            pairs.collect::<Result<Vec<Expr>>>()
-        };
-        match op {
-            BinaryOp::Eq | BinaryOp::NullSafeEq => self.connect("and", compare(op_name(op))?),
-            BinaryOp::Ne => self.negate_if(true, self.connect("and", compare("=")?)?),
-            _ if left.len() == 1 => self.connect("and", compare(op_name(op))?),
-            _ => {
-                // Lexicographic order: the first part is strictly ordered, or it is equal and the rest decides.
-                // Long rows are halved to keep the tree shallow.
-                let split = if left.len() > ROW_CHAIN_MAX { left.len() / 2 } else { 1 };
-                let mut left = left;
-                let mut right = right;
-                let left_rest = left.split_off(split);
-                let right_rest = right.split_off(split);
-                let strict =
-                    if matches!(op, BinaryOp::Lt | BinaryOp::Le) { BinaryOp::Lt } else { BinaryOp::Gt };
-                let ordered = self.compare_rows(strict, left.clone(), right.clone())?;
-                let equal = self.compare_rows(BinaryOp::Eq, left, right)?;
-                let rest = self.call("and", vec![equal, self.compare_rows(op, left_rest, right_rest)?])?;
-                self.call("or", vec![ordered, rest])
-            }
-        }
-    }
-
     fn bind_between(
         &mut self,
         expr: &ast::Expr,
@@ -399,7 +341,7 @@ impl Binder<'_> {
         } else {
             self.call("between", vec![value, low, high])?
         };
-        self.negate_if(negated, test)
+        self.builder().negate_if(negated, test)
     }
 
     fn bind_in_list(
@@ -415,18 +357,18 @@ impl Binder<'_> {
                 let mut equalities = Vec::with_capacity(list.len());
                 for item in list {
                     let right = self.bind_row(item, names)?;
-                    equalities.push(self.compare_rows(BinaryOp::Eq, left.clone(), right)?);
+                    equalities.push(self.builder().compare_rows(BinaryOp::Eq, left.clone(), right)?);
                 }
-                self.connect("or", equalities)
+                self.builder().connect("or", equalities)
             })?;
-            return self.negate_if(negated, test);
+            return self.builder().negate_if(negated, test);
         }
         let mut args = vec![self.bind_expr(expr, names)?];
         for item in list {
             args.push(self.bind_expr(item, names)?);
         }
         let test = self.call("in", args)?;
-        self.negate_if(negated, test)
+        self.builder().negate_if(negated, test)
     }
 
     fn bind_case(
@@ -453,8 +395,8 @@ impl Binder<'_> {
             };
             if let Some(operand) = &operand {
                 let sides = vec![
-                    self.coerce_case_operand(operand, &condition),
-                    self.coerce_case_operand(&condition, operand),
+                    self.builder().coerce_case_operand(operand, &condition),
+                    self.builder().coerce_case_operand(&condition, operand),
                 ];
                 condition = self.call("=", sides)?;
             }
@@ -464,52 +406,29 @@ impl Binder<'_> {
         let mut results = self.bind_operands(&results, Some(0), names)?;
         let else_ = else_.and_then(|_| results.pop());
         let Some(operand) = single_use else {
-            return self.case(conditions.into_iter().zip(results).collect(), else_);
+            return self.builder().case(conditions.into_iter().zip(results).collect(), else_);
         };
         let position = self.call("field", std::iter::once(operand).chain(conditions).collect())?;
         control::case_by_position(self.ctx.eval, position, results, else_)
     }
 
-    /// Coerces an operand of `CASE value WHEN other`. A JSON value is compared as a number if `other` is
-    /// numeric, and as text otherwise.
-    fn coerce_case_operand(&self, value: &Expr, other: &Expr) -> Expr {
-        if value.field_type().tp != MysqlType::Json {
-            value.clone()
-        } else if other.field_type().is_numeric() {
-            registry::to_double(value.clone())
-        } else {
-            registry::to_string(self.ctx.eval, value.clone(), None)
-        }
-    }
-
-    /// `CASE WHEN … THEN … ELSE … END`
-    pub(super) fn case(&self, whens: Vec<(Expr, Expr)>, else_: Option<Expr>) -> Result<Expr> {
-        let mut args = Vec::with_capacity(whens.len() * 2 + 1);
-        for (when, then) in whens {
-            args.push(when);
-            args.push(then);
-        }
-        args.extend(else_);
-        self.call("case", args)
-    }
-
     fn bind_function(&mut self, function: &ast::Function, names: &mut ExprScope<'_>) -> Result<Expr> {
-        let mut name = if self.is_vector_distance(function) {
+        let mut name = if is_vector_distance(self.ctx, &self.uses, &mut self.properties, function) {
             "vector_distance".to_owned()
         } else {
             function.name.to_ascii_lowercase()
         };
         if let Some(over) = &function.over {
-            return self.bind_window_function(function, over, names);
+            return bind_window_function(self, function, over, names);
         }
         if function.schema.is_some() || !ast::Function::is_native(&name) {
-            return self.bind_stored_function(function, names);
+            return bind_stored_function(self, function, names);
         }
         if rutile_types::function_names::is_aggregate(&name) {
-            return self.bind_aggregate(function, names);
+            return bind_aggregate(self, function, names);
         }
         if name == "grouping" {
-            return self.bind_grouping(function, names);
+            return bind_grouping(self, function, names);
         }
         // The arguments from this position on have the type of the result.
         let first_operand = match name.as_str() {
@@ -541,7 +460,7 @@ impl Binder<'_> {
                 return self.call("system_value", vec![account]);
             }
             "any_value" if args.len() == 1 => {
-                self.any_value_columns.extend(args[0].columns());
+                self.facts.record_any_value(&args[0]);
                 let value = args.swap_remove(0);
                 if let Some(aggregates) = &mut names.aggregates {
                     aggregates.any_value.extend(value.columns());
@@ -563,12 +482,12 @@ impl Binder<'_> {
             "json_search" if args.get(3).is_some_and(has_several_chars) && !self.in_stored_definition() => {
                 return Err(Error::WrongArguments { to: "ESCAPE".to_owned() });
             }
-            "vec_distance" => name = self.indexed_distance(&args, names).map_or(name, str::to_owned),
+            "vec_distance" => name = indexed_distance(&self.uses, &args, names).map_or(name, str::to_owned),
             "adddate" | "subdate" if args.len() == 2 => args.push(unit_expr(IntervalUnit::Day)),
             _ => {}
         }
         self.properties.add(registry::side_effect(&name));
-        self.param_deriver.call(&name, &args);
+        self.params.deriver().call(&name, &args);
         match registry::resolve(self.ctx.eval, &name, args) {
             Err(Error::DoesNotExist { .. }) => {
                 let db = self.ctx.database.unwrap_or_default();
@@ -582,29 +501,44 @@ impl Binder<'_> {
     }
 
     fn bind_default_function(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
-        self.record_column(name, names);
+        self.resolved_names.record_column(name, names);
         let column = names.chain.resolve(name, names.clause)?;
-        if let Some(info) = self.definition_columns.get(column.id) {
-            return self.default_constant(info);
+        if let Some(info) = self.mode.definition_columns.get(column.id) {
+            return default_constant(self.ctx.eval, info);
         }
         let name = ast::ObjectName { schema: Some(column.db.clone()), name: column.org_table.clone() };
-        let (_, table) = self.resolve_table(&name, &[])?;
+        let (_, table) = resolve_table(self.ctx, &self.views, &self.recorder, &name, &[])?;
         match table.column(&column.org_name) {
-            Some((_, info)) => self.default_constant(info),
+            Some((_, info)) => default_constant(self.ctx.eval, info),
             None => Err(Error::NoDefaultForField { column: column.name.clone() }),
         }
     }
 
-    /// Binds `VALUES(c)`, a column of the row that would have been inserted.
-    fn bind_values_function(&mut self, name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
-        let column = names.chain.resolve(name, names.clause)?;
-        Ok(match names.values_row {
-            Some(first) if column.id < first => {
-                Expr::column(first + column.id, &column.name, column.ty.clone())
-            }
-            _ => Expr::null(),
-        })
+    /// Shorthand for [`ExprBuilder::call`](super::builder::ExprBuilder::call).
+    pub(super) fn call(&self, name: &str, args: Vec<Expr>) -> Result<Expr> {
+        self.builder().call(name, args)
     }
+}
+
+/// Makes the result of one of the [`INTEGER_PREDICATES`] convert to a JSON boolean. In a table definition it remains a
+/// number, which is what existing rows and indexes hold.
+fn mark_json_boolean(mode: BindMode<'_>, mut value: Expr) -> Expr {
+    if let Expr::Call(call) = &mut value
+        && INTEGER_PREDICATES.contains(&call.func.name)
+        && !mode.in_table_definition
+    {
+        call.field_type.boolean = true;
+    }
+    value
+}
+
+/// Binds `VALUES(c)`, a column of the row that would have been inserted.
+fn bind_values_function(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Result<Expr> {
+    let column = names.chain.resolve(name, names.clause)?;
+    Ok(match names.values_row {
+        Some(first) if column.id < first => Expr::column(first + column.id, &column.name, column.ty.clone()),
+        _ => Expr::null(),
+    })
 }
 
 /// Splits a conjunction into its conjuncts.
@@ -634,11 +568,6 @@ fn has_several_chars(value: &Expr) -> bool {
     matches!(value, Expr::Literal { value: Datum::String(text), .. } if text.chars().count() > 1)
 }
 
-/// Formats the first six bytes in hexadecimal for an error message.
-fn hex_prefix(value: &[u8]) -> String {
-    value.iter().take(6).map(|byte| format!("{byte:02X}")).collect()
-}
-
 /// Returns whether `value` is valid for NAME_CONST: a literal, optionally with a sign or collation.
 fn is_named_constant(value: &ast::Expr) -> bool {
     match value {
@@ -660,15 +589,4 @@ fn convert_using(value: Expr, charset: rutile_types::Charset) -> Expr {
 
 pub(super) fn unit_expr(unit: IntervalUnit) -> Expr {
     Expr::string(unit.name(), Collation::Utf8mb4Bin)
-}
-
-/// Returns an operator's name in the function registry.
-fn op_name(op: BinaryOp) -> &'static str {
-    match op {
-        BinaryOp::IntDiv => "div",
-        BinaryOp::Concat => "concat",
-        BinaryOp::SoundsLike => "=",
-        BinaryOp::JsonExtract | BinaryOp::JsonUnquote => "json_extract",
-        _ => op.symbol(),
-    }
 }

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment::{AssignTarget, assign};
-use rutile_expr::func::coercion::derivation;
 use rutile_expr::func::{inlined, subquery};
-use rutile_expr::{Call, Expr, Volatility, registry};
-use rutile_parser::ast::{self, ProgramKind};
+use rutile_expr::{EvalContext, Expr, Volatility, registry};
+use rutile_parser::ast;
+use rutile_parser::ast::ProgramKind;
 use rutile_schema::model::StoredProgram;
-use rutile_schema::model::lock::LockMode;
 use rutile_types::field_type::Family;
 use rutile_types::function_names::is_aggregate;
 use rutile_types::{Charset, FieldType, MysqlType};
@@ -20,10 +19,8 @@ use super::search_key::SearchRole;
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{BindContext, Binder, ExprScope};
 use crate::context::FastPath;
-use crate::plan::exprs::{varies, varies_except};
-use crate::plan::logical::{LogicalPlan, LogicalSubquery};
-use crate::plan::schema::Schema;
-use crate::plan::{RoutineUse, SubqueryKind, SubqueryTiming};
+use crate::plan::exprs::varies;
+use crate::plan::{RoutineUse, SubqueryTiming};
 
 /// Maximum length of a body that is parsed to find out whether it can be inlined.
 const INLINED_BODY_BYTES_MAX: usize = 4096;
@@ -39,7 +36,7 @@ pub fn bind_scalar(expr: &ast::Expr, operands: Vec<Expr>, ctx: BindContext<'_>) 
         return Ok(None);
     }
     let mut binder = Binder::new(ctx, 0);
-    binder.variable_operands = Some(operands);
+    binder.params.set_variable_operands(operands);
     let chain = Rc::new(ScopeChain::default());
     ctx.eval.interruptible(|| {
         let bound = binder.bind_expr(expr, &mut ExprScope::new(&chain, Clause::FieldList))?;
@@ -48,201 +45,114 @@ pub fn bind_scalar(expr: &ast::Expr, operands: Vec<Expr>, ctx: BindContext<'_>) 
     })
 }
 
-impl Binder<'_> {
-    /// Binds a call of a function that is not built in.
-    pub(super) fn bind_stored_function(
-        &mut self,
-        call: &ast::Function,
-        names: &mut ExprScope<'_>,
-    ) -> Result<Expr> {
-        let (definer, view) = self.uses.principal();
-        let default_database = || self.uses.view_database().map_or_else(|| self.ctx.current_database(), Ok);
-        let db = call.schema.as_deref().map_or_else(default_database, Ok)?.to_owned();
-        if view.is_none() && self.definition_columns.is_empty() {
-            // An account without the privilege must not learn whether the function exists.
-            self.ctx.environment.security_context().check_routine(
-                Privileges::EXECUTE,
-                ProgramKind::Function,
-                &db,
-                &call.name,
-            )?;
+/// Binds a call of a function that is not built in.
+pub(super) fn bind_stored_function(
+    binder: &mut Binder<'_>,
+    call: &ast::Function,
+    names: &mut ExprScope<'_>,
+) -> Result<Expr> {
+    let (definer, view) = binder.uses.principal();
+    let default_database = || binder.uses.view_database().map_or_else(|| binder.ctx.current_database(), Ok);
+    let db = call.schema.as_deref().map_or_else(default_database, Ok)?.to_owned();
+    if view.is_none() && binder.mode.definition_columns.is_empty() {
+        // An account without the privilege must not learn whether the function exists.
+        binder.ctx.environment.security_context().check_routine(
+            Privileges::EXECUTE,
+            ProgramKind::Function,
+            &db,
+            &call.name,
+        )?;
+    }
+    let name = format!("{db}.{}", call.name);
+    let found = binder.ctx.schema.program(&db, ProgramKind::Function, &call.name);
+    let Some((database, routine)) = found.filter(|_| binder.mode.definition_columns.is_empty()) else {
+        return Err(Error::DoesNotExist { kind: "FUNCTION", name });
+    };
+    let expected = routine.parameters().len();
+    let actual = call.args.len();
+    if expected != actual {
+        return Err(Error::WrongArgumentCount { kind: "FUNCTION", name, expected, actual });
+    }
+    let info = routine.routine().ok_or_else(|| Error::internal("a function has no signature"))?;
+    let result = info.returns.clone().unwrap_or_else(FieldType::null);
+    let args: Vec<Expr> = call.args.iter().map(|arg| binder.bind_expr(arg, names)).collect::<Result<_>>()?;
+    let used =
+        RoutineUse { db: database.name.clone(), routine: Arc::clone(routine), slot: None, definer, view };
+    if let Some(body) = inline(binder.ctx, routine, &args) {
+        binder.routines.add_inlined(used);
+        return Ok(inlined::call(body, &routine.name, result));
+    }
+    // MySQL keeps the constants of a condition, except that UPDATE and DELETE evaluate theirs for each row.
+    let is_kept = matches!(names.clause, Clause::Where | Clause::On | Clause::Having)
+        && (!binder.mode.is_dml || binder.nesting.query_depth() > 0 || names.search_role != SearchRole::None);
+    let is_constant = info.deterministic && args.iter().all(|arg| arg.columns().is_empty() && !varies(arg));
+    let value =
+        subquery::stored_function_call(binder.routines.shared_slot(&mut binder.ids, used), args, result);
+    Ok(if is_kept && is_constant {
+        binder.subqueries.computed_once(
+            &mut binder.ids,
+            value,
+            SubqueryTiming::OnDemand { bindings: Vec::new() },
+        )
+    } else {
+        value
+    })
+}
+
+/// Returns the value of a function that consists of `RETURN expr`, if evaluating that in place is equivalent.
+fn inline(ctx: BindContext<'_>, routine: &StoredProgram, args: &[Expr]) -> Option<Expr> {
+    if !ctx.allows(FastPath::InlinedFunctions)
+        || routine.body.len() > INLINED_BODY_BYTES_MAX
+        || routine.sql_mode != ctx.eval.sql_mode.0
+    {
+        return None;
+    }
+    let program = routine.parse().ok()?;
+    let [ast::Instruction { operation: ast::Operation::Return { fragment }, .. }] = &program.instructions[..]
+    else {
+        return None;
+    };
+    let fragment = &program.fragments[*fragment];
+    let ast::Statement::Do(body) = &*fragment.statement else { return None };
+    let body = body.first().filter(|body| !body.any(&mut |part| !is_pure(part)))?;
+    let converted = |(arg, parameter): (&Expr, &rutile_schema::model::program::ParameterInfo)| {
+        lossless_argument(ctx.eval, arg, &parameter.ty)
+    };
+    let values: Vec<Expr> = args.iter().zip(routine.parameters()).map(converted).collect::<Option<_>>()?;
+    let operands = fragment.slots.iter().map(|slot| values[*slot].clone()).collect();
+    let mut binder = Binder::new(ctx, 0);
+    binder.params.set_variable_operands(operands);
+    binder.mode.literal_collation = Some(routine.connection_collation);
+    binder.mode.client_charset = Charset::from_name(&routine.client_charset).ok()?;
+    let chain = Rc::new(ScopeChain::default());
+    let bound = binder.bind_expr(body, &mut ExprScope::new(&chain, Clause::FieldList)).ok()?;
+    // Numbers become strings in the connection's collation.
+    let is_equivalent = routine.connection_collation == ctx.eval.connection_collation || !has_strings(&bound);
+    is_equivalent.then_some(bound)
+}
+
+/// Returns an argument as a value of type `to`, if it may be evaluated any number of times and converts exactly.
+fn lossless_argument(eval: &EvalContext, arg: &Expr, to: &FieldType) -> Option<Expr> {
+    let from = arg.field_type();
+    match arg {
+        // A string literal would not take part in collation coercion as a variable does.
+        Expr::Literal { value, .. } if !to.is_string() => {
+            let eval = eval.for_folding();
+            let stored =
+                assign(&eval, value.clone(), from, &AssignTarget { column: "", row: 1, field_type: to })
+                    .ok()?;
+            (eval.warnings.count() == 0).then(|| Expr::literal(stored, to.clone()))
         }
-        let name = format!("{db}.{}", call.name);
-        let found = self.ctx.schema.program(&db, ProgramKind::Function, &call.name);
-        let Some((database, routine)) = found.filter(|_| self.definition_columns.is_empty()) else {
-            return Err(Error::DoesNotExist { kind: "FUNCTION", name });
-        };
-        let expected = routine.parameters().len();
-        let actual = call.args.len();
-        if expected != actual {
-            return Err(Error::WrongArgumentCount { kind: "FUNCTION", name, expected, actual });
+        // A stored date may be one that the function's `sql_mode` rejects as an argument.
+        Expr::Column { .. } | Expr::Param { .. } if from.family() != Family::Time => {
+            let is_same = from.clone().with_not_null(false) == *to
+                && (!to.is_string() || matches!(arg, Expr::Column { .. }));
+            let is_wider = from.family() == Family::Int
+                && from.unsigned == to.unsigned
+                && matches!((integer_rank(from), integer_rank(to)), (Some(from), Some(to)) if from <= to);
+            (is_same || is_wider).then(|| arg.clone())
         }
-        let info = routine.routine().ok_or_else(|| Error::internal("a function has no signature"))?;
-        let result = info.returns.clone().unwrap_or_else(FieldType::null);
-        let args: Vec<Expr> =
-            call.args.iter().map(|arg| self.bind_expr(arg, names)).collect::<Result<_>>()?;
-        let used =
-            RoutineUse { db: database.name.clone(), routine: Arc::clone(routine), slot: None, definer, view };
-        if let Some(body) = self.inline(routine, &args) {
-            self.routines.push(used);
-            return Ok(inlined::call(body, &routine.name, result));
-        }
-        // MySQL keeps the constants of a condition, except that UPDATE and DELETE evaluate theirs for each row.
-        let is_kept = matches!(names.clause, Clause::Where | Clause::On | Clause::Having)
-            && (!self.is_dml || self.depth > 0 || names.search_role != SearchRole::None);
-        let is_constant =
-            info.deterministic && args.iter().all(|arg| arg.columns().is_empty() && !varies(arg));
-        let value = subquery::stored_function_call(self.shared_slot(used), args, result);
-        Ok(if is_kept && is_constant {
-            self.computed_once(value, SubqueryTiming::OnDemand { bindings: Vec::new() })
-        } else {
-            value
-        })
-    }
-
-    /// Returns the slot for a call. Calls of one function share it, so that an item of the select list equals the same
-    /// expression in GROUP BY or ORDER BY.
-    fn shared_slot(&mut self, used: RoutineUse) -> usize {
-        let is_same = |other: &&RoutineUse| {
-            Arc::ptr_eq(&other.routine, &used.routine)
-                && other.db == used.db
-                && other.definer == used.definer
-                && other.view == used.view
-        };
-        let shared = self.routines.iter().filter(is_same).find_map(|other| other.slot);
-        shared.unwrap_or_else(|| self.add_routine(used))
-    }
-
-    fn add_routine(&mut self, used: RoutineUse) -> usize {
-        let slot = self.new_slot();
-        self.routines.push(RoutineUse { slot: Some(slot), ..used });
-        slot
-    }
-
-    fn routine_of(&self, call: &Call) -> Option<&RoutineUse> {
-        let slot = call.subquery_slot()?;
-        self.routines.iter().find(|used| used.slot == Some(slot))
-    }
-
-    /// Gives the calls of functions that are not deterministic slots of their own, so that `expr` equals no other.
-    pub(in crate::binder) fn with_separate_calls(&mut self, expr: Expr) -> Expr {
-        expr.transform(&mut |mut part| {
-            if let Expr::Call(call) = &mut part
-                && let Some(used) = self.routine_of(call).filter(|used| !used.is_deterministic()).cloned()
-            {
-                call.args[0] = Expr::int(self.add_routine(used) as i64);
-            }
-            part
-        })
-    }
-
-    /// Returns an expression for the value of a constant, which is evaluated at most once in each execution.
-    pub(super) fn computed_once(&mut self, value: Expr, timing: SubqueryTiming) -> Expr {
-        let field_type = value.field_type().clone();
-        let coercibility = derivation(&value).coercibility;
-        let schema = Schema::new(vec![self.output("", field_type.clone())]);
-        let plan = LogicalPlan::Values { rows: vec![vec![value]], schema };
-        let slot = self.new_slot();
-        let is_lazy = matches!(timing, SubqueryTiming::OnDemand { .. });
-        self.subqueries.push(LogicalSubquery { kind: SubqueryKind::Scalar, plan, slot, timing });
-        if is_lazy {
-            subquery::call(slot, Vec::new(), field_type, coercibility, false)
-        } else {
-            Expr::Param { index: slot, field_type, coercibility }
-        }
-    }
-
-    /// Returns whether an expression has one value for each row, provided that functions are what they are declared to be.
-    pub(in crate::binder) fn is_deterministic(&self, expr: &Expr) -> bool {
-        !varies_except(expr, &|call| self.routine_of(call).is_some_and(RoutineUse::is_deterministic))
-    }
-
-    /// Returns whether any function that has been bound so far may change a table.
-    pub(in crate::binder) fn functions_may_write(&self) -> bool {
-        self.routines.iter().filter(|used| used.slot.is_some()).any(|used| {
-            let locks = self.ctx.schema.locks_implied_by_function(&used.db, &used.routine.name, false);
-            locks.iter().any(|lock| lock.mode == LockMode::SharedWrite)
-        })
-    }
-
-    /// Marks the calls in the select list and WHERE clause of a query that MySQL merges into its parent.
-    pub(in crate::binder) fn mark_merged_query(&self, plan: &mut LogicalPlan) {
-        let LogicalPlan::Project { input, exprs, .. } = plan else { return };
-        exprs.iter_mut().for_each(|expr| self.mark_merged(expr));
-        if let LogicalPlan::Filter { predicates, .. } = &mut **input {
-            predicates.iter_mut().for_each(|predicate| self.mark_merged(predicate));
-        }
-    }
-
-    /// Sets [`Call::is_merged`] throughout an expression. MySQL merges no query that assigns user variables.
-    pub(in crate::binder) fn mark_merged(&self, expr: &mut Expr) {
-        if self.routines.is_empty() || !self.assigned_variables.is_empty() {
-            return;
-        }
-        if let Expr::Call(call) = expr {
-            call.is_merged = call.subquery_slot().is_some();
-            call.args.iter_mut().for_each(|arg| self.mark_merged(arg));
-        }
-    }
-
-    /// Returns the value of a function that consists of `RETURN expr`, if evaluating that in place is equivalent.
-    fn inline(&mut self, routine: &StoredProgram, args: &[Expr]) -> Option<Expr> {
-        if !self.ctx.allows(FastPath::InlinedFunctions)
-            || routine.body.len() > INLINED_BODY_BYTES_MAX
-            || routine.sql_mode != self.ctx.eval.sql_mode.0
-        {
-            return None;
-        }
-        let program = routine.parse().ok()?;
-        let [ast::Instruction { operation: ast::Operation::Return { fragment }, .. }] =
-            &program.instructions[..]
-        else {
-            return None;
-        };
-        let fragment = &program.fragments[*fragment];
-        let ast::Statement::Do(body) = &*fragment.statement else { return None };
-        let body = body.first().filter(|body| !body.any(&mut |part| !is_pure(part)))?;
-        let converted = |(arg, parameter): (&Expr, &rutile_schema::model::program::ParameterInfo)| {
-            self.lossless_argument(arg, &parameter.ty)
-        };
-        let values: Vec<Expr> =
-            args.iter().zip(routine.parameters()).map(converted).collect::<Option<_>>()?;
-        let operands = fragment.slots.iter().map(|slot| values[*slot].clone()).collect();
-        let mut binder = Binder::new(self.ctx, 0);
-        binder.variable_operands = Some(operands);
-        binder.literal_collation = Some(routine.connection_collation);
-        binder.client_charset = Charset::from_name(&routine.client_charset).ok()?;
-        let chain = Rc::new(ScopeChain::default());
-        let bound = binder.bind_expr(body, &mut ExprScope::new(&chain, Clause::FieldList)).ok()?;
-        // Numbers become strings in the connection's collation.
-        let is_equivalent =
-            routine.connection_collation == self.ctx.eval.connection_collation || !has_strings(&bound);
-        is_equivalent.then_some(bound)
-    }
-
-    /// Returns an argument as a value of type `to`, if it may be evaluated any number of times and converts exactly.
-    fn lossless_argument(&self, arg: &Expr, to: &FieldType) -> Option<Expr> {
-        let from = arg.field_type();
-        match arg {
-            // A string literal would not take part in collation coercion as a variable does.
-            Expr::Literal { value, .. } if !to.is_string() => {
-                let eval = self.ctx.eval.for_folding();
-                let stored =
-                    assign(&eval, value.clone(), from, &AssignTarget { column: "", row: 1, field_type: to })
-                        .ok()?;
-                (eval.warnings.count() == 0).then(|| Expr::literal(stored, to.clone()))
-            }
-            // A stored date may be one that the function's `sql_mode` rejects as an argument.
-            Expr::Column { .. } | Expr::Param { .. } if from.family() != Family::Time => {
-                let is_same = from.clone().with_not_null(false) == *to
-                    && (!to.is_string() || matches!(arg, Expr::Column { .. }));
-                let is_wider = from.family() == Family::Int
-                    && from.unsigned == to.unsigned
-                    && matches!((integer_rank(from), integer_rank(to)), (Some(from), Some(to)) if from <= to);
-                (is_same || is_wider).then(|| arg.clone())
-            }
-            _ => None,
-        }
+        _ => None,
     }
 }
 

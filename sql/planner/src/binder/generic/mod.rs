@@ -38,16 +38,18 @@ use rutile_parser::text::shape::ArgumentKind;
 use rutile_schema::model::TableInfo;
 use rutile_types::Datum;
 
-pub(super) use self::recorder::Recorder;
-pub use self::substitution::Substitution;
+use self::recorder::RecorderState;
 use self::substitution::{RowTemplate, Step};
-pub use self::text::ShapedText;
 use self::text::{is_standalone, positions};
 use self::titles::Title;
-use crate::binder::{BindContext, Binder};
+use super::{BindContext, Binder, bind_statement};
 use crate::optimizer;
 use crate::plan::Plan;
 use crate::plan::logical::BoundStatement;
+
+pub(super) use self::recorder::{Recorder, bind_limit_number, bind_site};
+pub use self::substitution::Substitution;
+pub use self::text::ShapedText;
 
 /// A table name that binding resolved.
 pub struct TableLookup {
@@ -159,8 +161,8 @@ impl<'a> GenericStatement<'a> {
 
     fn bind(&self, ctx: BindContext<'_>) -> Result<(BoundStatement, Recording)> {
         let mut binder = Binder::new(ctx, self.params);
-        binder.next_slot = self.params.max(ctx.eval.params.len());
-        binder.recorder = Some(Recorder {
+        binder.ids.reserve_slots(ctx.eval.params.len());
+        binder.recorder = Recorder::start(RecorderState {
             text: self.text,
             has_values: ctx.param_types.len() == self.params,
             varying: self.varying,
@@ -173,9 +175,9 @@ impl<'a> GenericStatement<'a> {
             titles: Title::find_all(&self.statement, self.text.shape, self.text.text),
             inserted: titles::inserted_literals(&self.statement),
         });
-        let (body, found_rows_limit) = binder.bind_statement(&self.statement)?;
+        let (body, found_rows_limit) = bind_statement(&mut binder, &self.statement)?;
         let recorder =
-            binder.recorder.take().ok_or_else(|| Error::internal("the binder lost its recorder"))?;
+            binder.recorder.stop().ok_or_else(|| Error::internal("the binder lost its recorder"))?;
         let mut is_pinned = self.embedded_arguments();
         for (argument, is_pinned) in is_pinned.iter_mut().enumerate() {
             let is_row = self.rows.as_ref().is_some_and(|rows| rows.argument == argument);

@@ -13,15 +13,21 @@ use rutile_parser::text::shape::ArgumentKind;
 use rutile_types::function_names::is_aggregate;
 use rutile_types::{Datum, FieldType};
 
-use super::TableLookup;
 use super::plain_literals::PlainLiterals;
 use super::site::{Site, SiteValues, is_site_function, is_value_site, site_template};
 use super::substitution::{LimitNumber, Step, are_equal, limit_value};
 use super::text::{ShapedText, has_input, is_standalone, position, positions};
-use super::titles::{self, Title};
+use super::titles::Title;
+use super::{TableLookup, titles};
+use crate::binder::column_facts::ColumnFacts;
+use crate::binder::expr::literal::bind_literal;
+use crate::binder::expr::vector::{is_vector_distance, with_indexed_distance};
+use crate::binder::mode::BindMode;
+use crate::binder::nesting::Nesting;
 use crate::binder::scope::{Clause, ScopeChain};
+use crate::binder::view::ViewStack;
 use crate::binder::{Binder, ExprScope};
-use crate::context::FastPath;
+use crate::context::{BindContext, FastPath};
 use crate::plan::exprs::same_expr;
 
 /// Factor by which a number in a LIMIT clause may differ from the one that the plan was built for.
@@ -38,8 +44,8 @@ fn limit_slot_range(value: u64, is_offset: bool) -> Option<RangeInclusive<u64>> 
     fits_slot.then(|| low..=value.max(LIMIT_SMALL_MAX) * LIMIT_FACTOR_MAX)
 }
 
-/// The binder's state while it builds a generic plan.
-pub(in crate::binder) struct Recorder<'a> {
+/// What has been recorded so far about the statement of a generic plan.
+pub(super) struct RecorderState<'a> {
     pub(super) text: ShapedText<'a>,
     /// False while a statement is prepared, because its parameters have no values yet.
     pub(super) has_values: bool,
@@ -58,7 +64,7 @@ pub(in crate::binder) struct Recorder<'a> {
     pub(super) inserted: Vec<usize>,
 }
 
-impl Recorder<'_> {
+impl RecorderState<'_> {
     /// Returns whether any literal of the statement is known to vary.
     fn has_varying_literals(&self) -> bool {
         self.varying.is_some_and(|varying| !varying.is_empty())
@@ -85,180 +91,95 @@ impl Recorder<'_> {
     }
 }
 
-impl Binder<'_> {
+/// Records what a generic plan depends on while its statement is bound. By default it records nothing.
+#[derive(Default)]
+pub(in crate::binder) struct Recorder<'a> {
+    state: Option<RecorderState<'a>>,
+}
+
+impl<'a> Recorder<'a> {
+    pub(super) fn start(state: RecorderState<'a>) -> Self {
+        Recorder { state: Some(state) }
+    }
+
+    /// Ends the recording and returns it.
+    pub(super) fn stop(&mut self) -> Option<RecorderState<'a>> {
+        self.state.take()
+    }
+
     /// Records that a literal becomes part of the plan.
-    pub(in crate::binder) fn pin(&mut self, position: Option<LiteralPosition>) {
-        if let (Some(recorder), Some(position)) = (&mut self.recorder, position) {
+    pub fn pin(&mut self, position: Option<LiteralPosition>) {
+        if let (Some(recorder), Some(position)) = (&mut self.state, position) {
             recorder.is_embedded[usize::from(position.argument)] = true;
         }
     }
 
-    /// Records that the statement has a derived table, whose column names can affect more than the result's.
-    pub(in crate::binder) fn pin_titles(&mut self) {
-        if let Some(recorder) = self.recorder.as_mut().filter(|_| self.views.is_empty()) {
-            recorder.titles.clear();
-        }
-    }
-
     /// Records that the plan depends on what a table name refers to.
-    pub(in crate::binder) fn record_lookup(&self, lookup: impl FnOnce() -> TableLookup) {
-        if let Some(recorder) = &self.recorder {
+    pub fn record_lookup(&self, lookup: impl FnOnce() -> TableLookup) {
+        if let Some(recorder) = &self.state {
             recorder.lookups.borrow_mut().push(lookup());
         }
     }
 
-    fn records_sites(&self) -> bool {
-        self.recorder.as_ref().is_some_and(|recorder| recorder.has_values) && self.views.is_empty()
-    }
-
-    /// Binds `expr` as a site of a generic plan. Returns `None` if it is not one.
-    pub(in crate::binder) fn bind_site(
-        &mut self,
-        expr: &ast::Expr,
-        names: &mut ExprScope<'_>,
-    ) -> Result<Option<Expr>> {
-        use ast::Expr as E;
-        if !self.records_sites() {
-            return Ok(None);
-        }
-        if let (Some(recorder), Some(literal)) = (&self.recorder, position(expr))
-            && recorder.inserted.contains(&usize::from(literal.argument))
-        {
-            // The column's type matters only for parameter markers.
-            return Ok(self.bind_assigned_site(expr, &FieldType::bigint()));
-        }
-        let is_operator = match expr {
-            E::Binary { op, .. } => op.is_comparison(),
-            E::Function(call) => {
-                (is_site_function(&call.name.to_ascii_lowercase()) || self.is_vector_distance(call))
-                    && call.schema.is_none()
-                    && call.over.is_none()
-            }
-            _ => matches!(expr, E::Between { .. } | E::InList { .. } | E::Like { .. }),
-        };
-        let is_generalized = !is_operator && !names.in_assignment && self.has_varying_operand(expr);
-        if !(is_operator || ((names.in_assignment || is_generalized) && is_value_site(expr))) {
-            return Ok(None);
-        }
-        let children = expr.children();
-        // Other expressions are matched with the keys of GROUP BY or DISTINCT, and slots would keep them apart.
-        let is_aggregate_call =
-            |operand: &&E| matches!(operand, E::Function(call) if is_aggregate(&call.name));
-        let is_allowed = names.in_assignment
-            || names.in_aggregate
-            || names.is_ungrouped
-            || matches!(names.clause, Clause::Where | Clause::On)
-            || (names.clause == Clause::Having && children.iter().any(is_aggregate_call));
-        let has_rows = children.iter().any(|operand| matches!(operand, E::Row(_)));
-        let parts = children.iter().flat_map(|operand| match operand {
-            E::Row(items) => items.iter().collect(),
-            scalar => vec![*scalar],
-        });
-        let (constants, others): (Vec<&E>, Vec<&E>) =
-            parts.partition(|part| is_standalone(part, Volatility::Stable));
-        let is_scalar = |operand: &&E| match operand {
-            E::Column(_) => true,
-            E::Interval { .. } => false,
-            _ => !has_rows,
-        };
-        // The bound on a relevance decides whether the FULLTEXT index can be used.
-        if !is_allowed
-            || others.iter().any(|operand| matches!(operand, E::Match { .. }))
-            || others.is_empty()
-            || !others.iter().all(is_scalar)
-            || !constants.into_iter().any(has_input)
-        {
-            return Ok(None);
-        }
-        let mut operands = Vec::with_capacity(others.len());
-        for operand in others {
-            operands.push(self.bind_expr(operand, names)?);
-        }
-        let resolved = self.with_indexed_distance(expr, &operands, names);
-        let expr = resolved.as_ref().unwrap_or(expr);
-        let template = site_template(expr, self.recorder.as_ref().map(|recorder| recorder.text));
-        let site = Site { keeps_length: is_generalized, ..Site::new(template, operands, None) };
-        match self.record_site(site) {
-            Ok(bound) => Ok(Some(self.first_equal_distance(&bound).unwrap_or(bound))),
-            // Binding an operand has effects, such as adding its subqueries, so it must not be bound twice.
-            Err(site) => {
-                let mut binder = Binder::new(self.ctx, 0);
-                binder.site_operands = &site.operands;
-                let bound = binder.bind_expr(&site_template(expr, None), names)?;
-                positions(&site.template).into_iter().for_each(|position| self.pin(Some(position)));
-                Ok(Some(bound))
-            }
-        }
-    }
-
     fn has_varying_operand(&self, expr: &ast::Expr) -> bool {
-        self.recorder.as_ref().is_some_and(|recorder| {
+        self.state.as_ref().is_some_and(|recorder| {
             recorder.has_varying_literals()
                 && expr.children().into_iter().any(|operand| recorder.is_varying_constant(operand))
         })
     }
 
+    /// Records that the statement has a derived table, whose column names can affect more than the result's.
+    pub fn pin_titles(&mut self, views: &ViewStack) {
+        if let Some(recorder) = self.state.as_mut().filter(|_| !views.in_view()) {
+            recorder.titles.clear();
+        }
+    }
+
+    fn records_sites(&self, views: &ViewStack) -> bool {
+        self.state.as_ref().is_some_and(|recorder| recorder.has_values) && !views.in_view()
+    }
+
     /// Returns whether the constant items of a select list can be sites: no other expression is bound with them as
     /// operands, and they need not match a key of GROUP BY or DISTINCT.
-    pub(in crate::binder) fn has_item_sites(
+    pub fn has_item_sites(
         &self,
+        mode: BindMode<'_>,
+        nesting: &Nesting,
+        views: &ViewStack,
         select: &ast::Select,
         order_by: &[ast::OrderItem],
     ) -> bool {
-        self.recorder.as_ref().is_some_and(Recorder::has_varying_literals)
-            && self.records_sites()
-            && self.depth == 1
-            && !self.is_dml
+        self.state.as_ref().is_some_and(RecorderState::has_varying_literals)
+            && self.records_sites(views)
+            && nesting.query_depth() == 1
+            && !mode.is_dml
             && titles::has_unreferenced_items(select)
             && order_by.iter().all(|key| matches!(key.expr, ast::Expr::Column(_) | ast::Expr::Literal(..)))
     }
 
     /// Binds a constant item of a select list as a site. Returns `None` if it is not one.
-    pub(in crate::binder) fn bind_item_site(&mut self, item: &ast::Expr) -> Option<Expr> {
-        self.recorder.as_ref().filter(|recorder| recorder.is_varying_constant(item))?;
+    pub fn bind_item_site(
+        &mut self,
+        ctx: BindContext<'_>,
+        facts: &mut ColumnFacts,
+        item: &ast::Expr,
+    ) -> Option<Expr> {
+        self.state.as_ref().filter(|recorder| recorder.is_varying_constant(item))?;
         // The assigned type matters only for parameter markers.
         let site = Site::new(item.clone(), Vec::new(), Some(FieldType::bigint()));
-        self.record_site(Site { keeps_length: true, ..site }).ok()
-    }
-
-    /// Returns the first site that computes the same vector distance as `bound`. The optimizer can tell that a
-    /// condition or a column is the sort key only if they have the same slot.
-    fn first_equal_distance(&mut self, bound: &Expr) -> Option<Expr> {
-        let name = bound.function_name().filter(|name| is_distance(name))?;
-        let calls = self.recorder.as_ref()?.steps.iter().filter_map(|step| match step {
-            Step::Site(site) if site.bound.expr.function_name() == Some(name) => {
-                Some(site.bound.expr.clone())
-            }
-            _ => None,
-        });
-        let calls: Vec<Expr> = calls.collect();
-        calls.into_iter().find(|call| match (call.args(), bound.args()) {
-            ([a, b], [c, d]) => {
-                (same_expr(a, c) && (same_expr(b, d) || self.assume_equal(b, d)))
-                    || (same_expr(b, d) && self.assume_equal(a, c))
-            }
-            _ => false,
-        })
-    }
-
-    /// Binds an assigned constant as a site of a generic plan. Returns `None` if it is not one.
-    pub(in crate::binder) fn bind_assigned_site(
-        &mut self,
-        value: &ast::Expr,
-        column: &FieldType,
-    ) -> Option<Expr> {
-        if !self.records_sites() || !is_standalone(value, Volatility::Stable) || !has_input(value) {
-            return None;
-        }
-        self.record_site(Site::new(value.clone(), Vec::new(), Some(column.clone()))).ok()
+        self.record_site(ctx, facts, Site { keeps_length: true, ..site }).ok()
     }
 
     /// Binds a site and adds it to the recording. Gives it back if its constants cannot be evaluated in advance
     /// without an error or a warning.
-    fn record_site(&mut self, site: Site) -> std::result::Result<Expr, Box<Site>> {
-        let ctx = self.ctx;
+    fn record_site(
+        &mut self,
+        ctx: BindContext<'_>,
+        facts: &mut ColumnFacts,
+        site: Site,
+    ) -> std::result::Result<Expr, Box<Site>> {
         let mut site = Box::new(site);
-        let Some(recorder) = &mut self.recorder else { return Err(site) };
+        let Some(recorder) = &mut self.state else { return Err(site) };
         let text = recorder.text;
         let eval = ctx.eval;
         let start = recorder.values.len();
@@ -301,7 +222,7 @@ impl Binder<'_> {
             site.first = Some(SiteValues { arguments, values: recorder.values[start..].to_vec() });
         }
         for (index, metadata) in (ctx.param_types.len() + start..).zip(&bound.constants) {
-            self.metadata.record(&Expr::param(index, metadata.ty.clone()), metadata.clone());
+            facts.record_metadata(&Expr::param(index, metadata.ty.clone()), metadata.clone());
         }
         let expr = bound.expr.clone();
         if is_dependent || !positions.is_empty() || recorder.values.len() > start {
@@ -312,70 +233,185 @@ impl Binder<'_> {
         Ok(expr)
     }
 
-    /// Binds the count or the offset of a LIMIT clause. Unless the number gets a slot, the optimizer gets its value as a
-    /// literal.
-    pub(in crate::binder) fn bind_limit_number(
+    /// Binds an assigned constant as a site of a generic plan. Returns `None` if it is not one.
+    pub fn bind_assigned_site(
         &mut self,
-        number: &ast::Expr,
-        is_offset: bool,
-    ) -> Result<Expr> {
-        self.param_deriver.assign(number, &FieldType::bigint_unsigned());
-        let eval = self.ctx.eval;
-        let Some(value) = limit_value(number, &eval.params) else {
-            let chain = Rc::new(ScopeChain::default());
-            return self.bind_expr(number, &mut ExprScope::new(&chain, Clause::Values));
-        };
-        let literal = self.bind_literal(&ast::Literal::Int(value))?;
-        if let (Some(variables), ast::Expr::Param(index)) = (&mut self.limit_variables, number) {
-            // A count stays a literal, because this plan is not compared with one that knows it.
-            let may_be_slot = is_offset && matches!(eval.params.get(*index), Some(Datum::Int(_)));
-            let range = limit_slot_range(value, is_offset).filter(|_| may_be_slot);
-            let slot = range.is_some().then(|| Expr::param(*index, FieldType::bigint().with_not_null(true)));
-            variables.push((*index, range.unwrap_or(value..=value)));
-            return Ok(slot.unwrap_or(literal));
+        ctx: BindContext<'_>,
+        views: &ViewStack,
+        facts: &mut ColumnFacts,
+        value: &ast::Expr,
+        column: &FieldType,
+    ) -> Option<Expr> {
+        if !self.records_sites(views) || !is_standalone(value, Volatility::Stable) || !has_input(value) {
+            return None;
         }
-        let Some(recorder) = self.recorder.as_mut().filter(|_| has_input(number)) else {
-            if matches!(number, ast::Expr::Param(_)) {
-                eval.state.mark_execution_dependent();
+        self.record_site(ctx, facts, Site::new(value.clone(), Vec::new(), Some(column.clone()))).ok()
+    }
+
+    /// Returns the first site that computes the same vector distance as `bound`. The optimizer can tell that a
+    /// condition or a column is the sort key only if they have the same slot.
+    fn first_equal_distance(&mut self, ctx: BindContext<'_>, bound: &Expr) -> Option<Expr> {
+        let name = bound.function_name().filter(|name| is_distance(name))?;
+        let calls = self.state.as_ref()?.steps.iter().filter_map(|step| match step {
+            Step::Site(site) if site.bound.expr.function_name() == Some(name) => {
+                Some(site.bound.expr.clone())
             }
-            return Ok(literal);
-        };
-        let is_parameter = matches!(number, ast::Expr::Param(_));
-        let varies = (is_parameter && recorder.varying.is_some()) || recorder.is_varying_constant(number);
-        let Some(range) = limit_slot_range(value, is_offset).filter(|_| varies) else {
-            if is_parameter {
-                recorder.add(Step::Limit(LimitNumber { template: number.clone(), range: value..=value }));
+            _ => None,
+        });
+        let calls: Vec<Expr> = calls.collect();
+        calls.into_iter().find(|call| match (call.args(), bound.args()) {
+            ([a, b], [c, d]) => {
+                (same_expr(a, c) && (same_expr(b, d) || self.assume_equal(ctx, b, d)))
+                    || (same_expr(b, d) && self.assume_equal(ctx, a, c))
             }
-            return Ok(literal);
-        };
-        recorder.add(Step::Limit(LimitNumber { template: number.clone(), range }));
-        recorder.is_generalized = true;
-        let index = self.ctx.param_types.len() + recorder.values.len();
-        recorder.values.push(Datum::Int(value as i64));
-        Ok(Expr::param(index, FieldType::bigint().with_not_null(true)))
+            _ => false,
+        })
     }
 
     /// Returns whether two expressions are parameters with equal values. If so, the plan is restricted to the
     /// executions in which they are.
-    pub(in crate::binder) fn assume_equal(&mut self, a: &Expr, b: &Expr) -> bool {
+    pub fn assume_equal(&mut self, ctx: BindContext<'_>, a: &Expr, b: &Expr) -> bool {
         let (Expr::Param { index: a, .. }, Expr::Param { index: b, .. }) = (a, b) else { return false };
-        let eval = self.ctx.eval;
+        let eval = ctx.eval;
         let slots = [*a, *b];
-        let Some(params) = eval.params.get(..self.ctx.param_types.len()) else { return false };
-        let values = self.recorder.as_ref().map_or(&[][..], |recorder| &recorder.values);
+        let Some(params) = eval.params.get(..ctx.param_types.len()) else { return false };
+        let values = self.state.as_ref().map_or(&[][..], |recorder| &recorder.values);
         if !are_equal(slots, params, values) {
             return false;
         }
-        match &mut self.recorder {
+        match &mut self.state {
             Some(recorder) => recorder.add(Step::Equal(slots)),
             None => eval.state.mark_execution_dependent(),
         }
         true
     }
+}
 
-    /// Returns the operand that a column of a site's template stands for.
-    pub(in crate::binder) fn site_operand(&self, name: &ast::ColumnName) -> Option<Expr> {
-        self.site_operands.first()?;
-        self.site_operands.get(name.name.parse::<usize>().ok()?).cloned()
+/// Binds `expr` as a site of a generic plan. Returns `None` if it is not one.
+pub(in crate::binder) fn bind_site(
+    binder: &mut Binder<'_>,
+    expr: &ast::Expr,
+    names: &mut ExprScope<'_>,
+) -> Result<Option<Expr>> {
+    use ast::Expr as E;
+    if !binder.recorder.records_sites(&binder.views) {
+        return Ok(None);
     }
+    if let (Some(recorder), Some(literal)) = (&binder.recorder.state, position(expr))
+        && recorder.inserted.contains(&usize::from(literal.argument))
+    {
+        // The column's type matters only for parameter markers.
+        return Ok(binder.recorder.bind_assigned_site(
+            binder.ctx,
+            &binder.views,
+            &mut binder.facts,
+            expr,
+            &FieldType::bigint(),
+        ));
+    }
+    let is_operator = match expr {
+        E::Binary { op, .. } => op.is_comparison(),
+        E::Function(call) => {
+            (is_site_function(&call.name.to_ascii_lowercase())
+                || is_vector_distance(binder.ctx, &binder.uses, &mut binder.properties, call))
+                && call.schema.is_none()
+                && call.over.is_none()
+        }
+        _ => matches!(expr, E::Between { .. } | E::InList { .. } | E::Like { .. }),
+    };
+    let is_generalized = !is_operator && !names.in_assignment && binder.recorder.has_varying_operand(expr);
+    if !(is_operator || ((names.in_assignment || is_generalized) && is_value_site(expr))) {
+        return Ok(None);
+    }
+    let children = expr.children();
+    // Other expressions are matched with the keys of GROUP BY or DISTINCT, and slots would keep them apart.
+    let is_aggregate_call = |operand: &&E| matches!(operand, E::Function(call) if is_aggregate(&call.name));
+    let is_allowed = names.in_assignment
+        || names.in_aggregate
+        || names.is_ungrouped
+        || matches!(names.clause, Clause::Where | Clause::On)
+        || (names.clause == Clause::Having && children.iter().any(is_aggregate_call));
+    let has_rows = children.iter().any(|operand| matches!(operand, E::Row(_)));
+    let parts = children.iter().flat_map(|operand| match operand {
+        E::Row(items) => items.iter().collect(),
+        scalar => vec![*scalar],
+    });
+    let (constants, others): (Vec<&E>, Vec<&E>) =
+        parts.partition(|part| is_standalone(part, Volatility::Stable));
+    let is_scalar = |operand: &&E| match operand {
+        E::Column(_) => true,
+        E::Interval { .. } => false,
+        _ => !has_rows,
+    };
+    // The bound on a relevance decides whether the FULLTEXT index can be used.
+    if !is_allowed
+        || others.iter().any(|operand| matches!(operand, E::Match { .. }))
+        || others.is_empty()
+        || !others.iter().all(is_scalar)
+        || !constants.into_iter().any(has_input)
+    {
+        return Ok(None);
+    }
+    let mut operands = Vec::with_capacity(others.len());
+    for operand in others {
+        operands.push(binder.bind_expr(operand, names)?);
+    }
+    let resolved = with_indexed_distance(&binder.uses, expr, &operands, names);
+    let expr = resolved.as_ref().unwrap_or(expr);
+    let template = site_template(expr, binder.recorder.state.as_ref().map(|recorder| recorder.text));
+    let site = Site { keeps_length: is_generalized, ..Site::new(template, operands, None) };
+    match binder.recorder.record_site(binder.ctx, &mut binder.facts, site) {
+        Ok(bound) => Ok(Some(binder.recorder.first_equal_distance(binder.ctx, &bound).unwrap_or(bound))),
+        // Binding an operand has effects, such as adding its subqueries, so it must not be bound twice.
+        Err(site) => {
+            let mut site_binder = Binder::new(binder.ctx, 0);
+            site_binder.params.set_site_operands(&site.operands);
+            let bound = site_binder.bind_expr(&site_template(expr, None), names)?;
+            positions(&site.template).into_iter().for_each(|position| binder.recorder.pin(Some(position)));
+            Ok(Some(bound))
+        }
+    }
+}
+
+/// Binds the count or the offset of a LIMIT clause. Unless the number gets a slot, the optimizer gets its value as a
+/// literal.
+pub(in crate::binder) fn bind_limit_number(
+    binder: &mut Binder<'_>,
+    number: &ast::Expr,
+    is_offset: bool,
+) -> Result<Expr> {
+    binder.params.deriver().assign(number, &FieldType::bigint_unsigned());
+    let eval = binder.ctx.eval;
+    let Some(value) = limit_value(number, &eval.params) else {
+        let chain = Rc::new(ScopeChain::default());
+        return binder.bind_expr(number, &mut ExprScope::new(&chain, Clause::Values));
+    };
+    let literal = bind_literal(binder.builder(), binder.mode, &ast::Literal::Int(value))?;
+    if let (Some(variables), ast::Expr::Param(index)) = (binder.params.limit_variables_mut(), number) {
+        // A count stays a literal, because this plan is not compared with one that knows it.
+        let may_be_slot = is_offset && matches!(eval.params.get(*index), Some(Datum::Int(_)));
+        let range = limit_slot_range(value, is_offset).filter(|_| may_be_slot);
+        let slot = range.is_some().then(|| Expr::param(*index, FieldType::bigint().with_not_null(true)));
+        variables.push((*index, range.unwrap_or(value..=value)));
+        return Ok(slot.unwrap_or(literal));
+    }
+    let Some(recorder) = binder.recorder.state.as_mut().filter(|_| has_input(number)) else {
+        if matches!(number, ast::Expr::Param(_)) {
+            eval.state.mark_execution_dependent();
+        }
+        return Ok(literal);
+    };
+    let is_parameter = matches!(number, ast::Expr::Param(_));
+    let varies = (is_parameter && recorder.varying.is_some()) || recorder.is_varying_constant(number);
+    let Some(range) = limit_slot_range(value, is_offset).filter(|_| varies) else {
+        if is_parameter {
+            recorder.add(Step::Limit(LimitNumber { template: number.clone(), range: value..=value }));
+        }
+        return Ok(literal);
+    };
+    recorder.add(Step::Limit(LimitNumber { template: number.clone(), range }));
+    recorder.is_generalized = true;
+    let index = binder.ctx.param_types.len() + recorder.values.len();
+    recorder.values.push(Datum::Int(value as i64));
+    Ok(Expr::param(index, FieldType::bigint().with_not_null(true)))
 }

@@ -94,7 +94,7 @@ impl Site {
             list.resize(list_capacity(list.len()), list.last()?.clone());
         }
         let mut binder = Binder::new(ctx, 0);
-        binder.site_operands = &self.operands;
+        binder.params.set_site_operands(&self.operands);
         let chain = Rc::new(ScopeChain::default());
         let mut names = ExprScope::new(&chain, Clause::Values);
         let mut expr = match &self.assigned {
@@ -103,7 +103,7 @@ impl Site {
         };
         let eval = ctx.eval;
         let first = ctx.param_types.len();
-        let metadata = self.keeps_length.then_some(&binder.metadata);
+        let metadata = self.keeps_length.then_some(binder.facts.metadata());
         let mut slots = Slots { eval, first, values, metadata, constants: Vec::new() };
         if self.assigned.is_some() {
             let exact_type = self.keeps_length.then(|| expr.field_type().clone());

@@ -106,7 +106,7 @@ impl<'a> ShapedText<'a> {
 }
 
 /// Returns the position of a literal, or of a negated one if the sign is part of its argument.
-pub(super) fn position(expr: &ast::Expr) -> Option<LiteralPosition> {
+pub(in crate::binder) fn position(expr: &ast::Expr) -> Option<LiteralPosition> {
     match expr {
         ast::Expr::Literal(_, position) => position.filter(|position| !position.is_signed),
         ast::Expr::Unary { op: ast::UnaryOp::Neg, expr } => match **expr {
@@ -118,7 +118,7 @@ pub(super) fn position(expr: &ast::Expr) -> Option<LiteralPosition> {
 }
 
 /// Returns the positions of all literals in an expression.
-pub(super) fn positions(expr: &ast::Expr) -> Vec<LiteralPosition> {
+pub(in crate::binder) fn positions(expr: &ast::Expr) -> Vec<LiteralPosition> {
     let mut positions = Vec::new();
     expr.any(&mut |part| {
         if let ast::Expr::Literal(_, Some(position)) = part {
@@ -146,7 +146,7 @@ pub(super) fn is_standalone(expr: &ast::Expr, volatility_max: Volatility) -> boo
 }
 
 /// Returns whether an expression has a part that can differ between executions.
-pub(super) fn has_input(expr: &ast::Expr) -> bool {
+pub(in crate::binder) fn has_input(expr: &ast::Expr) -> bool {
     use ast::Expr as E;
     expr.any(&mut |part| {
         matches!(part, E::Literal(_, Some(_)) | E::Param(_) | E::UserVar(_) | E::SystemVar { .. })

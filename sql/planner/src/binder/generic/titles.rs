@@ -12,7 +12,7 @@ const NAME_BYTES_MAX: usize = 251;
 
 /// The name of an item of the outermost select list, as a part of the statement's text.
 #[derive(Clone)]
-pub(super) struct Title {
+pub(in crate::binder) struct Title {
     /// The name in the text that the plan was built for.
     name: String,
     /// The arguments in the name; at least one.

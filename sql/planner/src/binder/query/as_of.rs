@@ -40,36 +40,34 @@ pub fn evaluate_time(time: &ast::Expr, ctx: BindContext<'_>) -> Result<Datum> {
     bound.eval_scalar(ctx.eval)
 }
 
-impl Binder<'_> {
-    /// Like [`Binder::resolve_table`], for the base table that had this name at `time`.
-    pub(super) fn resolve_past_table(
-        &self,
-        name: &ast::ObjectName,
-        time: &ast::Expr,
-    ) -> Result<(String, Arc<TableInfo>, Arc<AsOf>)> {
-        let db = name.schema.as_deref().map_or_else(|| self.ctx.current_database(), Ok)?;
-        if self.ctx.schema.table(db, &name.name).is_some_and(|table| table.id.is_temporary()) {
-            return Err(Error::not_supported("AS OF TIMESTAMP on a temporary table"));
-        }
-        let case = self.ctx.schema.name_case();
-        let access = self.ctx.environment.security_context();
-        let table_name = case.stored(&name.name);
-        access.check_table(Privileges::SELECT, db, &table_name)?;
-        // The callers that open no times are those that bind definitions.
-        let opened = self.ctx.history.find(time);
-        let (as_of, schema) = opened
-            .ok_or_else(|| Error::not_supported("AS OF TIMESTAMP in the definition of a view or table"))?;
-        // A grant may have arrived since the time was opened, and later errors would tell which tables and columns existed.
-        access.check_past(as_of.schema_version)?;
-        let Some((entry, table)) = schema.database(db).zip(schema.permanent(db, &name.name)) else {
-            return Err(Error::NoSuchTable { db: case.stored(db), table: table_name });
-        };
-        match table.kind {
-            TableKind::Base => Ok((entry.info.name.clone(), Arc::clone(table), as_of)),
-            TableKind::System => Err(Error::not_supported("AS OF TIMESTAMP on a system table")),
-            TableKind::View => Err(Error::not_supported(
-                "AS OF TIMESTAMP on a view; use START TRANSACTION READ ONLY AS OF TIMESTAMP",
-            )),
-        }
+/// Like `resolve_table`, for the base table that had this name at `time`.
+pub(super) fn resolve_past_table(
+    ctx: BindContext<'_>,
+    name: &ast::ObjectName,
+    time: &ast::Expr,
+) -> Result<(String, Arc<TableInfo>, Arc<AsOf>)> {
+    let db = name.schema.as_deref().map_or_else(|| ctx.current_database(), Ok)?;
+    if ctx.schema.table(db, &name.name).is_some_and(|table| table.id.is_temporary()) {
+        return Err(Error::not_supported("AS OF TIMESTAMP on a temporary table"));
+    }
+    let case = ctx.schema.name_case();
+    let access = ctx.environment.security_context();
+    let table_name = case.stored(&name.name);
+    access.check_table(Privileges::SELECT, db, &table_name)?;
+    // The callers that open no times are those that bind definitions.
+    let opened = ctx.history.find(time);
+    let (as_of, schema) =
+        opened.ok_or_else(|| Error::not_supported("AS OF TIMESTAMP in the definition of a view or table"))?;
+    // A grant may have arrived since the time was opened, and later errors would tell which tables and columns existed.
+    access.check_past(as_of.schema_version)?;
+    let Some((entry, table)) = schema.database(db).zip(schema.permanent(db, &name.name)) else {
+        return Err(Error::NoSuchTable { db: case.stored(db), table: table_name });
+    };
+    match table.kind {
+        TableKind::Base => Ok((entry.info.name.clone(), Arc::clone(table), as_of)),
+        TableKind::System => Err(Error::not_supported("AS OF TIMESTAMP on a system table")),
+        TableKind::View => Err(Error::not_supported(
+            "AS OF TIMESTAMP on a view; use START TRANSACTION READ ONLY AS OF TIMESTAMP",
+        )),
     }
 }

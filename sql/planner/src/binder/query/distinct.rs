@@ -1,45 +1,45 @@
 //! SELECT DISTINCT with ORDER BY keys that are not in the select list.
 
+use rutile_error::{Error, Result};
 use rutile_expr::Expr;
 
-use crate::binder::Binder;
+use crate::binder::column_facts::ColumnFacts;
+use crate::binder::mode::BindMode;
 use crate::plan::ApplyKind;
 use crate::plan::exprs::{column_expr, free_columns};
 use crate::plan::logical::{BoundAggregateCall, LogicalAggregate, LogicalPlan, SortKey};
 use crate::plan::schema::{OutputColumn, Schema};
-use rutile_error::{Error, Result};
 
-impl Binder<'_> {
-    /// Tries to rewrite a sort key in terms of the select list and returns whether that succeeded. Otherwise
-    /// the key comes from an arbitrary row among the duplicates, which ONLY_FULL_GROUP_BY rejects.
-    pub(crate) fn rewrite_distinct_sort_key(
-        &self,
-        key: &mut SortKey,
-        number: usize,
-        plan: &LogicalPlan,
-        exprs: &[Expr],
-        outputs: &[OutputColumn],
-    ) -> Result<bool> {
-        let is_exempt = |id: &usize| self.any_value_columns.contains(id) || !plan.schema().contains(*id);
-        let strict = self.checks_grouping && !key.expr.columns().iter().all(is_exempt);
-        if strict && references_aggregate(&key.expr, plan) {
-            return Err(Error::DistinctOrderByAggregate { number });
-        }
-        let mut rewritten = key.expr.clone();
-        crate::plan::exprs::replace(&mut rewritten, exprs, &outputs[..exprs.len()]);
-        let is_selected = |id: &usize| outputs[..exprs.len()].iter().any(|column| column.id == *id);
-        if rewritten.columns().iter().all(is_selected) {
-            key.expr = rewritten;
-            return Ok(true);
-        }
-        // Duplicate rows yield the same subquery result if all of its correlated columns are selected.
-        let is_hidden = |id: &usize| !is_selected(id) && !is_exempt(id);
-        if strict && sources(rewritten.columns(), plan).iter().any(is_hidden) {
-            let hidden = sources(key.expr.columns(), plan).into_iter().find(is_hidden);
-            return Err(Error::DistinctOrderBy { number, column: qualified_column_name(hidden, plan) });
-        }
-        Ok(false)
+/// Tries to rewrite a sort key in terms of the select list and returns whether that succeeded. Otherwise
+/// the key comes from an arbitrary row among the duplicates, which ONLY_FULL_GROUP_BY rejects.
+pub(super) fn rewrite_distinct_sort_key(
+    mode: BindMode<'_>,
+    facts: &ColumnFacts,
+    key: &mut SortKey,
+    number: usize,
+    plan: &LogicalPlan,
+    exprs: &[Expr],
+    outputs: &[OutputColumn],
+) -> Result<bool> {
+    let is_exempt = |id: &usize| facts.is_in_any_value(*id) || !plan.schema().contains(*id);
+    let strict = mode.checks_grouping && !key.expr.columns().iter().all(is_exempt);
+    if strict && references_aggregate(&key.expr, plan) {
+        return Err(Error::DistinctOrderByAggregate { number });
     }
+    let mut rewritten = key.expr.clone();
+    crate::plan::exprs::replace(&mut rewritten, exprs, &outputs[..exprs.len()]);
+    let is_selected = |id: &usize| outputs[..exprs.len()].iter().any(|column| column.id == *id);
+    if rewritten.columns().iter().all(is_selected) {
+        key.expr = rewritten;
+        return Ok(true);
+    }
+    // Duplicate rows yield the same subquery result if all of its correlated columns are selected.
+    let is_hidden = |id: &usize| !is_selected(id) && !is_exempt(id);
+    if strict && sources(rewritten.columns(), plan).iter().any(is_hidden) {
+        let hidden = sources(key.expr.columns(), plan).into_iter().find(is_hidden);
+        return Err(Error::DistinctOrderBy { number, column: qualified_column_name(hidden, plan) });
+    }
+    Ok(false)
 }
 
 /// Deduplicates rows on `selected`, taking the `extra` columns from an arbitrary row of each group.

@@ -2,31 +2,29 @@
 
 use std::collections::HashSet;
 use std::rc::Rc;
-use std::sync::Arc;
 
-use rutile_expr::expr::resumable::is_conditional;
-use rutile_expr::{Coercibility, Expr};
-
-use super::locking::LockableTable;
-use crate::binder::generic::TableLookup;
-use crate::binder::resolved_names::qualified_name;
-use crate::binder::scope::{Clause, Scope, ScopeChain, names_equal};
-use crate::binder::{Binder, ExprScope, ScanPurpose, is_mergeable};
-use crate::plan::exprs::{
-    any_expr, append_columns, column_expr, free_columns, is_volatile_when_merged, varies, with_filter,
-};
-use crate::plan::logical::{
-    IndexHint, JoinKind, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, LogicalSubquery,
-    ROW_KEY_OFFSET, SessionColumn, row_key_type,
-};
-use crate::plan::physical::PartitionPruning;
-use crate::plan::privileges::needs_privileges;
-use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
-use crate::plan::{ApplyKind, AsOf, SubqueryKind, SubqueryTiming};
-use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
+use rutile_expr::Expr;
 use rutile_parser::{NameCase, ast};
-use rutile_schema::model::{ColumnDefault, SchemaState, TableInfo, TableKind};
+use rutile_schema::model::{SchemaState, TableInfo, TableKind};
+
+use super::as_of::resolve_past_table;
+use super::cte::bind_cte_reference;
+use super::join::{join, join_with_subqueries};
+use super::locking::LockableTable;
+use super::table::{add_row_key, resolve_table, scan_table};
+use crate::binder::expr::search_key::guard_keys;
+use crate::binder::json::bind_json_table;
+use crate::binder::mode::ScanPurpose;
+use crate::binder::resolved_names::qualified_name;
+use crate::binder::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal};
+use crate::binder::view::{NamedView, bind_view};
+use crate::binder::{Binder, ExprScope, is_mergeable};
+use crate::plan::exprs::{any_expr, column_expr, free_columns, is_volatile_when_merged};
+use crate::plan::logical::{IndexHint, JoinKind, LogicalPlan, LogicalSubquery};
+use crate::plan::physical::PartitionPruning;
+use crate::plan::schema::OutputColumn;
+use crate::plan::{SubqueryKind, SubqueryTiming};
 
 /// Maximum number of tables in one FROM clause.
 const TABLES_MAX: usize = 61;
@@ -84,10 +82,10 @@ impl Binder<'_> {
                 let chain = if *lateral { Some(lateral_scope()) } else { outer.cloned() };
                 let mut plan = self.bind_query(query, chain.as_ref())?;
                 if is_mergeable(query) {
-                    self.mark_merged_query(&mut plan);
+                    self.routines.mark_merged_query(&self.variables, &mut plan);
                 }
-                self.describe_derived(&plan, query);
-                self.pin_titles();
+                self.facts.describe_derived(&plan, query);
+                self.recorder.pin_titles(&self.views);
                 derived(
                     self.ctx.schema.name_case(),
                     self.materialize_if_volatile(plan, alias, outer.is_some()),
@@ -97,7 +95,7 @@ impl Binder<'_> {
             }
             ast::TableRef::JsonTable(table) => {
                 let lateral_scope = Rc::new(ScopeChain::new(left_scope.clone(), outer.cloned()));
-                let plan = self.bind_json_table(table, &lateral_scope)?;
+                let plan = bind_json_table(self, table, &lateral_scope)?;
                 derived(self.ctx.schema.name_case(), plan, &table.alias, &[])
             }
             ast::TableRef::Join(join) => self.bind_join(join, outer, left_scope),
@@ -108,16 +106,16 @@ impl Binder<'_> {
     /// Turns a derived table into a common table expression if it must be computed completely and only once:
     /// if it assigns user variables, or if it is volatile and part of a subquery.
     fn materialize_if_volatile(&mut self, plan: LogicalPlan, alias: &str, in_subquery: bool) -> LogicalPlan {
-        let assigns = !self.assigned_variables.is_empty() && any_expr(&plan, &Expr::may_assign);
+        let assigns = self.variables.has_assignments() && any_expr(&plan, &Expr::may_assign);
         if !(assigns || (in_subquery && is_volatile_when_merged(&plan))) || !free_columns(&plan).is_empty() {
             return plan;
         }
         // MySQL computes a table of one row before all others, which `(SELECT @n := 0) init` relies on.
         let is_first = assigns && (super::subquery::is_single_row(&plan) || has_no_table(&plan));
-        let read = self.read_as_cte(alias, plan);
+        let read = self.ctes.read_as_cte(alias, plan);
         if is_first {
             let kind = SubqueryKind::Exists;
-            let slot = self.new_slot();
+            let slot = self.ids.new_slot();
             let timing = SubqueryTiming::Eager;
             self.subqueries.push(LogicalSubquery { kind, plan: read.clone(), slot, timing });
         }
@@ -141,25 +139,22 @@ impl Binder<'_> {
     fn bind_table(&mut self, factor: &ast::TableFactor) -> Result<BoundFrom> {
         let alias = factor.alias.as_deref().unwrap_or(&factor.name.name);
         if factor.name.schema.is_none()
-            && let Some(cte) = self.find_cte(&factor.name.name)
+            && let Some(cte) = self.ctes.find(self.ctx, &factor.name.name)
         {
             if factor.as_of.is_some() {
                 return Err(Error::not_supported("AS OF TIMESTAMP on a common table expression"));
             }
-            let plan = LogicalPlan::CteRead(self.read_cte(&cte)?);
+            let plan = LogicalPlan::CteRead(bind_cte_reference(self, &cte)?);
             return derived(self.ctx.schema.name_case(), plan, alias, &cte.columns);
         }
-        let one_of = match self.purpose {
-            ScanPurpose::Modify => self.target_privileges,
-            ScanPurpose::Read => &[Privileges::SELECT],
-        };
+        let one_of = self.uses.privileges_to_resolve(self.mode.purpose);
         let (db, table, as_of) = match &factor.as_of {
-            Some(time) => self
-                .resolve_past_table(&factor.name, time)
+            Some(time) => resolve_past_table(self.ctx, &factor.name, time)
                 .map(|(db, table, as_of)| (db, table, Some(as_of)))?,
-            None => self.resolve_table(&factor.name, one_of).map(|(db, table)| (db, table, None))?,
+            None => resolve_table(self.ctx, &self.views, &self.recorder, &factor.name, one_of)
+                .map(|(db, table)| (db, table, None))?,
         };
-        if let Some(resolved) = &mut self.resolved_names {
+        if let Some(resolved) = self.resolved_names.get_mut() {
             let name = table.name.clone();
             resolved.record_table(factor, ast::ObjectName { schema: Some(db.clone()), name });
         }
@@ -168,9 +163,9 @@ impl Binder<'_> {
                 return Err(Error::PartitionClauseOnNonpartitioned);
             }
             index_hints(factor, &table)?;
-            return self.bind_view(&db, &table, view, alias);
+            return bind_view(self, NamedView { db: &db, table: &table, view, alias });
         }
-        let mut scan = self.scan_table(&db, &table, alias, as_of);
+        let mut scan = scan_table(self, &db, &table, alias, as_of);
         let named = table.named_partitions(&factor.partitions)?;
         scan.partitions = crate::binder::bind_router(&table, self.ctx)?.map(|router| PartitionPruning {
             router,
@@ -179,13 +174,14 @@ impl Binder<'_> {
         });
         let exposes_row_key = factor.exposes_keys && table.primary().is_none();
         // A scan without the row key cannot be the target of a statement.
-        let is_modifiable = self.purpose == ScanPurpose::Modify && scan.as_of.is_none();
+        let is_modifiable = self.mode.purpose == ScanPurpose::Modify && scan.as_of.is_none();
         if table.kind != TableKind::System && (is_modifiable || exposes_row_key) {
-            self.add_row_key(&mut scan);
+            add_row_key(&mut self.ids, &mut self.view_targets, &mut scan);
         }
-        self.lockable.push(LockableTable { alias: alias.to_owned(), references: vec![scan.reference] });
-        self.record_unique_keys(&scan);
-        self.record_searchable_columns(&scan);
+        self.nesting
+            .add_lockable(LockableTable { alias: alias.to_owned(), references: vec![scan.reference] });
+        self.facts.record_unique_keys(&scan);
+        self.facts.record_searchable_columns(&scan);
         scan.hints = index_hints(factor, &table)?;
         let mut scope = Scope::new(self.ctx.schema.name_case());
         let scope_columns = scan.schema.columns.iter().zip(&scan.offsets).filter_map(|(column, offset)| {
@@ -200,200 +196,6 @@ impl Binder<'_> {
         scope.add_table(&db, alias, columns.chain(row_key))?;
         self.uses.track(&mut scope, scan.reference, scope_columns.map(|(offset, _)| offset));
         Ok(BoundFrom { plan: LogicalPlan::Scan(scan), scope })
-    }
-
-    /// Resolves a table name to its database name and table; fails with error 1046, 1049 or 1146. Inside a
-    /// view, names never refer to temporary tables.
-    ///
-    /// An account that has none of the privileges in `one_of` gets error 1142 at once, so that binding errors
-    /// reveal nothing about the table. This does not authorize the statement: `Plan::uses` lists what it needs.
-    pub(crate) fn resolve_table(
-        &self,
-        name: &ast::ObjectName,
-        one_of: &[Privileges],
-    ) -> Result<(String, Arc<TableInfo>)> {
-        let db = match &name.schema {
-            Some(schema) => schema.as_str(),
-            None => self.ctx.current_database()?,
-        };
-        let infoschema = self.ctx.schema;
-        let stored = |name: &str| infoschema.name_case().stored(name);
-        let in_view = !self.views.is_empty();
-        let table =
-            if in_view { infoschema.permanent(db, &name.name) } else { infoschema.table(db, &name.name) };
-        let is_checked = !in_view && table.is_none_or(|table| needs_privileges(db, table));
-        let one_of = if is_checked { one_of } else { &[] };
-        if let Some(first) = one_of.first() {
-            let access = self.ctx.environment.security_context();
-            let table_name = stored(&name.name);
-            let check = |required: &Privileges| access.check_table(*required, db, &table_name);
-            if !one_of.iter().any(|required| check(required).is_ok()) {
-                check(first)?;
-            }
-        }
-        let entry = infoschema.database(db).ok_or_else(|| match name.schema {
-            Some(_) => Error::BadDb { db: stored(db) },
-            None => Error::NoSuchTable { db: stored(db), table: stored(&name.name) },
-        })?;
-        let table = table
-            .filter(|table| self.redefined_view != Some(table.id))
-            .ok_or_else(|| Error::NoSuchTable { db: stored(db), table: stored(&name.name) })?;
-        self.record_lookup(|| TableLookup {
-            db: db.to_owned(),
-            name: name.name.clone(),
-            is_in_view: in_view,
-            privileges: one_of.to_vec(),
-            resolved_db: entry.info.name.clone(),
-            table: Arc::clone(table),
-        });
-        Ok((entry.info.name.clone(), Arc::clone(table)))
-    }
-
-    /// Creates a scan of all readable columns.
-    fn scan_table(
-        &mut self,
-        db: &str,
-        table: &Arc<TableInfo>,
-        alias: &str,
-        as_of: Option<Arc<AsOf>>,
-    ) -> LogicalScan {
-        let offsets: Vec<usize> = table.read_columns().map(|(offset, _)| offset).collect();
-        let columns: Vec<OutputColumn> =
-            offsets.iter().map(|&offset| self.table_column(db, table, alias, offset)).collect();
-        let computed = self.indexed_generated_columns(table, &offsets, &columns);
-        let may_write = self.purpose == ScanPurpose::Modify && as_of.is_none();
-        let session_columns = self.session_columns(table, &offsets, &columns, may_write);
-        let reference = self.uses.add(db, table);
-        self.uses.set_as_of(reference, as_of.clone());
-        LogicalScan {
-            computed,
-            session_columns,
-            db: db.to_owned(),
-            alias: alias.to_owned(),
-            table: Arc::clone(table),
-            offsets,
-            schema: Schema::new(columns),
-            filters: Vec::new(),
-            search: None,
-            lock: if as_of.is_some() { None } else { self.implicit_lock_on(table) },
-            as_of,
-            partitions: None,
-            is_virtual: table.kind == TableKind::System,
-            hints: Vec::new(),
-            limit: None,
-            join_method: None,
-            stats: self.ctx.statistics.table_statistics(table),
-            eval: Arc::clone(self.ctx.eval),
-            reference,
-        }
-    }
-
-    /// Binds the expressions of indexed generated columns over the columns of a scan.
-    fn indexed_generated_columns(
-        &mut self,
-        table: &TableInfo,
-        offsets: &[usize],
-        columns: &[OutputColumn],
-    ) -> Vec<(crate::binder::ColumnId, Expr)> {
-        let in_index = |offset: usize| {
-            let mut usable = table.indexes.iter().filter(|index| index.state.is_public() && !index.invisible);
-            usable.any(|index| index.columns.iter().any(|part| part.offset == offset))
-        };
-        let mut computed = Vec::new();
-        for (offset, column) in offsets.iter().zip(columns) {
-            if let Some(generated) = &table.columns[*offset].generated
-                && in_index(*offset)
-                // An expression that no longer binds is skipped; it must not fail the query.
-                && let Ok(expr) = self.bind_default(&generated.expr, columns.iter().cloned())
-            {
-                computed.push((column.id, expr));
-            }
-        }
-        computed
-    }
-
-    /// Binds the virtual columns that depend on the session over the columns of a scan.
-    fn session_columns(
-        &mut self,
-        table: &TableInfo,
-        offsets: &[usize],
-        columns: &[OutputColumn],
-        may_write: bool,
-    ) -> Vec<SessionColumn> {
-        let mut dependent: Vec<SessionColumn> = Vec::new();
-        for (offset, column) in offsets.iter().zip(columns) {
-            let info = &table.columns[*offset];
-            let Some(generated) = info.generated.as_ref().filter(|_| info.is_virtual() && !info.hidden)
-            else {
-                continue;
-            };
-            let is_key =
-                table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == *offset))
-                    || crate::binder::bind_router(table, self.ctx)
-                        .is_ok_and(|router| router.is_some_and(|router| router.offsets().contains(offset)));
-            // A write needs the stored value to find the row's partition and index entries.
-            if is_key && may_write {
-                continue;
-            }
-            let Ok(mut expr) = self.bind_default(&generated.expr, columns.iter().cloned()) else { continue };
-            for earlier in &dependent {
-                crate::plan::exprs::substitute_column(&mut expr, earlier.id, &earlier.expr);
-            }
-            let expr = rutile_expr::registry::cast(expr, info.ty.clone());
-            if crate::plan::exprs::depends_on_session(&expr) {
-                dependent.push(SessionColumn { id: column.id, expr, is_key });
-            }
-        }
-        dependent
-    }
-
-    /// Adds the row key and the non-public columns to a scan, so that it returns complete rows.
-    fn add_row_key(&mut self, scan: &mut LogicalScan) {
-        let table = Arc::clone(&scan.table);
-        let mut columns = scan.schema.columns.clone();
-        for offset in (0..table.columns.len()).filter(|offset| !table.columns[*offset].state.is_public()) {
-            scan.offsets.insert(offset, offset);
-            columns.insert(offset, self.table_column(&scan.db, &table, &scan.alias, offset));
-        }
-        scan.offsets.push(ROW_KEY_OFFSET);
-        let key = self.new_id();
-        self.view_targets.keys.push(key);
-        columns.push(OutputColumn::computed(key, "", row_key_type()));
-        scan.schema = Schema::new(columns);
-    }
-
-    /// Records the unique keys of a scan for functional dependency analysis.
-    fn record_unique_keys(&mut self, scan: &LogicalScan) {
-        let column = |offset: usize| {
-            let position = scan.offsets.iter().position(|o| *o == offset)?;
-            Some(scan.schema.columns[position].id)
-        };
-        let table = &scan.table;
-        let unique = table.indexes.iter().filter(|index| index.unique && index.state.is_public());
-        let not_null_keys = unique.filter(|index| {
-            let mut columns = index.columns.iter();
-            columns.all(|c| c.prefix.is_none() && table.columns[c.offset].ty.not_null)
-        });
-        let keys = not_null_keys
-            .filter_map(|index| index.columns.iter().map(|c| column(c.offset)).collect())
-            .collect();
-        self.keys.push(super::aggregate::TableKeys { keys, columns: scan.schema.ids().collect() });
-    }
-
-    fn table_column(&mut self, db: &str, table: &TableInfo, alias: &str, offset: usize) -> OutputColumn {
-        let column = &table.columns[offset];
-        OutputColumn {
-            id: self.new_id(),
-            name: column.label().to_owned(),
-            table: alias.to_owned(),
-            db: db.to_owned(),
-            org_table: table.name.clone(),
-            org_name: column.name.clone(),
-            ty: column.ty.clone(),
-            coercibility: Coercibility::Implicit,
-            key: key_flags(table, offset),
-            metadata: None,
-        }
     }
 
     fn bind_join(
@@ -427,18 +229,17 @@ impl Binder<'_> {
                     names.in_branch = kind != JoinKind::Inner;
                 }
                 let applies = std::mem::take(&mut names.applies);
-                self.guard_keys(&filter)?;
-                self.record_view_conditions(&filter, &applies);
-                self.join_with_subqueries(left, right, kind, filter, straight, applies)
+                guard_keys(self.ctx.eval, &mut self.subqueries, &filter)?;
+                self.view_targets.record_conditions(self.mode, &self.views, &filter, &applies);
+                join_with_subqueries(&mut self.ids, left, right, kind, filter, straight, applies)
             }
             ast::JoinConstraint::Using(columns) => self.join_using(left, right, kind, columns, node),
             ast::JoinConstraint::Natural => {
                 let mut columns = Vec::new();
                 for column in left.scope.columns.iter().filter(|c| c.visible && !c.coalesced) {
                     let name = &column.column.name;
-                    let is_common = |c: &&crate::binder::scope::ScopeColumn| {
-                        c.visible && !c.coalesced && names_equal(&c.column.name, name)
-                    };
+                    let is_common =
+                        |c: &&ScopeColumn| c.visible && !c.coalesced && names_equal(&c.column.name, name);
                     if right.scope.columns.iter().any(|c| is_common(&c)) {
                         columns.push(name.clone());
                     }
@@ -446,98 +247,6 @@ impl Binder<'_> {
                 self.join_using(left, right, kind, &columns, node)
             }
         }
-    }
-
-    /// Binds a join whose condition has correlated subqueries. Each is evaluated on the side that provides
-    /// all of its columns, if there is one.
-    fn join_with_subqueries(
-        &mut self,
-        mut left: BoundFrom,
-        mut right: BoundFrom,
-        kind: JoinKind,
-        filter: Vec<Expr>,
-        straight: bool,
-        applies: Vec<super::subquery::PendingApply>,
-    ) -> Result<BoundFrom> {
-        let mut above = Vec::new();
-        for apply in applies {
-            let needed: Vec<usize> =
-                crate::plan::exprs::free_columns(&apply.plan).iter().flat_map(Expr::columns).collect();
-            let count_in =
-                |from: &BoundFrom| needed.iter().filter(|id| from.plan.schema().contains(**id)).count();
-            match (count_in(&left), count_in(&right)) {
-                (_, 0) => left.plan = self.apply(left.plan, apply)?,
-                (0, _) => right.plan = self.apply(right.plan, apply)?,
-                _ if kind == JoinKind::Inner => above.push(apply),
-                // The nullable side then depends on the preserved side, like a LATERAL table.
-                _ if kind == JoinKind::Right => left.plan = self.apply(left.plan, apply)?,
-                _ => right.plan = self.apply(right.plan, apply)?,
-            }
-        }
-        let computed: Vec<usize> = above.iter().map(|apply| apply.output.id).collect();
-        let (conditions, mut after): (Vec<_>, Vec<_>) =
-            filter.into_iter().partition(|part| part.columns().iter().all(|id| !computed.contains(id)));
-        let mut on: Vec<Expr> = Vec::with_capacity(conditions.len());
-        for mut condition in conditions {
-            if self.hoist_subquery_calls(&mut condition, [&mut left.plan, &mut right.plan], &on) {
-                on.push(condition);
-                continue;
-            }
-            let nullable_side = match kind {
-                JoinKind::Left => &mut right.plan,
-                JoinKind::Right => &mut left.plan,
-                _ => {
-                    after.push(condition);
-                    continue;
-                }
-            };
-            let input = std::mem::replace(nullable_side, LogicalPlan::dual());
-            *nullable_side = with_filter(input, vec![condition]);
-        }
-        let mut joined = join(left, right, kind, on, straight)?;
-        for apply in above {
-            joined.plan = self.apply(joined.plan, apply)?;
-        }
-        joined.plan = with_filter(joined.plan, after);
-        Ok(joined)
-    }
-
-    /// Moves the parts of a join condition that call subqueries to the sides of the join, because joins cannot
-    /// call them. A part is computed only for rows that satisfy the `preceding` conditions on its side.
-    /// Returns false if a call or its guard needs both sides.
-    fn hoist_subquery_calls(
-        &mut self,
-        expr: &mut Expr,
-        [left, right]: [&mut LogicalPlan; 2],
-        preceding: &[Expr],
-    ) -> bool {
-        if !expr.runs_subquery() {
-            return true;
-        }
-        let columns = expr.columns();
-        let reads = |side: &LogicalPlan| columns.iter().any(|id| side.schema().contains(*id));
-        let side = match (reads(left), reads(right), &mut *expr) {
-            (true, true, Expr::Call(call)) => {
-                return call.subquery_slot().is_none()
-                    && !is_conditional(call.func.name)
-                    && call
-                        .args
-                        .iter_mut()
-                        .all(|arg| self.hoist_subquery_calls(arg, [&mut *left, &mut *right], preceding));
-            }
-            (_, true, _) => right,
-            (_, false, _) => left,
-        };
-        let column = self.output("", expr.field_type().clone().with_not_null(false));
-        let mut value = std::mem::replace(expr, column_expr(&column));
-        let is_guard = |condition: &&Expr| {
-            !varies(condition) && condition.columns().iter().all(|id| side.schema().contains(*id))
-        };
-        for guard in preceding.iter().filter(is_guard).rev() {
-            value = rutile_expr::func::control::guarded(guard.clone(), value);
-        }
-        *side = append_columns(std::mem::replace(side, LogicalPlan::dual()), vec![(value, column)]);
-        true
     }
 
     /// Binds a USING or NATURAL join: an equi-join on the named columns, which `*` lists once and first.
@@ -574,10 +283,10 @@ impl Binder<'_> {
             let case = self.ctx.schema.name_case();
             pairs.push((qualified_name(case, &l), qualified_name(case, &r)));
         }
-        if let Some(resolved) = &mut self.resolved_names {
+        if let Some(resolved) = self.resolved_names.get_mut() {
             resolved.record_join_columns(node, pairs);
         }
-        self.record_view_conditions(&filter, &[]);
+        self.view_targets.record_conditions(self.mode, &self.views, &filter, &[]);
         let left_ids: Vec<_> = left.scope.columns.iter().map(|column| column.column.id).collect();
         let BoundFrom { plan, mut scope } = join(left, right, kind, filter, false)?;
         let mut first = Vec::new();
@@ -645,53 +354,6 @@ fn derived(case: NameCase, plan: LogicalPlan, alias: &str, names: &[String]) -> 
     Ok(BoundFrom { plan, scope })
 }
 
-/// Joins two bound sides; the columns of an outer join's inner side become nullable.
-fn join(
-    left: BoundFrom,
-    right: BoundFrom,
-    kind: JoinKind,
-    filter: Vec<Expr>,
-    straight: bool,
-) -> Result<BoundFrom> {
-    let mut columns = left.plan.schema().columns.clone();
-    let split = columns.len();
-    columns.extend(right.plan.schema().columns.iter().cloned());
-    let mut scope = left.scope;
-    let scope_split = scope.columns.len();
-    scope = scope.concat(right.scope)?;
-    let (schema_part, scope_part) = match kind {
-        JoinKind::Left => (split..columns.len(), scope_split..scope.columns.len()),
-        JoinKind::Right => (0..split, 0..scope_split),
-        _ => (0..0, 0..0),
-    };
-    columns[schema_part].iter_mut().for_each(|column| column.ty.not_null = false);
-    scope.columns[scope_part].iter_mut().for_each(|column| column.column.ty.not_null = false);
-    let schema = Schema::new(columns);
-    let left = left.plan;
-    let right = right.plan;
-    let references = |plan: &LogicalPlan, other: &LogicalPlan| {
-        free_columns(plan).iter().flat_map(Expr::columns).any(|id| other.schema().contains(id))
-    };
-    let is_lateral = match kind {
-        JoinKind::Right => references(&left, &right),
-        _ => references(&right, &left),
-    };
-    if is_lateral {
-        let (outer, inner) = if kind == JoinKind::Right { (right, left) } else { (left, right) };
-        let outer = Box::new(outer);
-        let inner = Box::new(with_filter(inner, filter));
-        let kind = ApplyKind::Rows { optional: kind != JoinKind::Inner };
-        let plan = LogicalPlan::Apply(LogicalApply { outer, inner, kind, bindings: Vec::new(), schema });
-        return Ok(BoundFrom { plan, scope });
-    }
-    let left = Box::new(left);
-    let right = Box::new(right);
-    Ok(BoundFrom {
-        plan: LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight }),
-        scope,
-    })
-}
-
 fn index_hints(factor: &ast::TableFactor, table: &TableInfo) -> Result<Vec<IndexHint>> {
     let mut hints = Vec::new();
     // An index that is newer than the transaction's snapshot cannot be read, but clients know it.
@@ -708,25 +370,4 @@ fn index_hints(factor: &ast::TableFactor, table: &TableInfo) -> Result<Vec<Index
         }
     }
     Ok(hints)
-}
-
-/// Returns a column's key flags for the wire protocol. MySQL sets the unique and multiple-key flags only on
-/// the first column of an index.
-fn key_flags(table: &TableInfo, offset: usize) -> KeyFlags {
-    let column = &table.columns[offset];
-    let mut flags = KeyFlags {
-        auto_increment: column.auto_increment,
-        no_default: column.ty.not_null && column.default == ColumnDefault::None && !column.auto_increment,
-        on_update_now: column.on_update_now,
-        ..KeyFlags::default()
-    };
-    for index in table.indexes.iter().filter(|index| index.state.is_public()) {
-        if index.primary {
-            flags.primary |= index.columns.iter().any(|c| c.offset == offset);
-        } else if index.columns.first().is_some_and(|c| c.offset == offset) {
-            flags.unique |= index.unique && index.columns.len() == 1;
-            flags.multiple |= !index.unique || index.columns.len() > 1;
-        }
-    }
-    flags
 }

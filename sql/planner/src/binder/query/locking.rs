@@ -13,13 +13,16 @@
 //! In a stored function or trigger, the last two rows yield no stronger lock than they do for the outermost
 //! statement. A function that a query calls therefore reads from the query's snapshot.
 
-use crate::binder::Binder;
-use crate::context::BindContext;
-use crate::plan::exprs::children_mut;
-use crate::plan::logical::{LockClause, LockWaitPolicy, LogicalPlan, LogicalScan};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_schema::model::{TableInfo, TableKind};
+
+use crate::binder::mode::BindMode;
+use crate::binder::uses::UseRecorder;
+use crate::context::BindContext;
+use crate::plan::PlanProperties;
+use crate::plan::exprs::children_mut;
+use crate::plan::logical::{LockClause, LockWaitPolicy, LogicalPlan, LogicalScan};
 
 /// A table or view of a FROM clause, which `FOR UPDATE OF` can name.
 pub(crate) struct LockableTable {
@@ -43,50 +46,54 @@ pub(crate) fn implicit_lock(statement: &ast::Statement, ctx: BindContext<'_>) ->
     own.zip(ctx.implicit_lock_max).map(|(own, max)| if max.source { max } else { own })
 }
 
-impl Binder<'_> {
-    /// Returns the lock of a new scan of `table`. No other session can change temporary and system tables.
-    pub(crate) fn implicit_lock_on(&mut self, table: &TableInfo) -> Option<LockClause> {
-        let is_shared = table.kind != TableKind::System && !table.id.is_temporary();
-        let lock = self.properties.implicit_lock.filter(|_| is_shared);
-        self.properties.locks_rows |= lock.is_some() && !self.is_dml;
-        lock
-    }
+/// Returns the lock of a new scan of `table`. No other session can change temporary and system tables.
+pub(super) fn implicit_lock_on(
+    mode: BindMode<'_>,
+    properties: &mut PlanProperties,
+    table: &TableInfo,
+) -> Option<LockClause> {
+    let is_shared = table.kind != TableKind::System && !table.id.is_temporary();
+    let lock = properties.implicit_lock.filter(|_| is_shared);
+    properties.locks_rows |= lock.is_some() && !mode.is_dml;
+    lock
+}
 
-    /// Applies the locking clauses of a query block to the plan of its FROM clause, which has these `tables`.
-    pub(crate) fn lock_scans(
-        &mut self,
-        plan: &mut LogicalPlan,
-        clauses: &[ast::Locking],
-        tables: &[LockableTable],
-    ) -> Result<()> {
-        let mut locks: Vec<Option<LockClause>> = vec![None; tables.len()];
-        let case = self.ctx.schema.name_case();
-        for clause in clauses {
-            let exists = |name: &str| tables.iter().any(|table| case.equal(name, &table.alias));
-            if let Some(missing) = clause.of.iter().find(|name| !exists(&name.name)) {
-                return Err(Error::UnresolvedTableLock { table: missing.name.clone() });
-            }
-            for (table, lock) in tables.iter().zip(&mut locks) {
-                let is_named = clause.of.iter().any(|name| case.equal(&name.name, &table.alias));
-                if (is_named || clause.of.is_empty()) && lock.replace(explicit_lock(clause)).is_some() {
-                    return Err(Error::DuplicateTableLock { table: table.alias.clone() });
-                }
+/// Applies the locking clauses of a query block to the plan of its FROM clause, which has these `tables`.
+pub(super) fn lock_scans(
+    ctx: BindContext<'_>,
+    properties: &mut PlanProperties,
+    uses: &mut UseRecorder,
+    plan: &mut LogicalPlan,
+    clauses: &[ast::Locking],
+    tables: &[LockableTable],
+) -> Result<()> {
+    let mut locks: Vec<Option<LockClause>> = vec![None; tables.len()];
+    let case = ctx.schema.name_case();
+    for clause in clauses {
+        let exists = |name: &str| tables.iter().any(|table| case.equal(name, &table.alias));
+        if let Some(missing) = clause.of.iter().find(|name| !exists(&name.name)) {
+            return Err(Error::UnresolvedTableLock { table: missing.name.clone() });
+        }
+        for (table, lock) in tables.iter().zip(&mut locks) {
+            let is_named = clause.of.iter().any(|name| case.equal(&name.name, &table.alias));
+            if (is_named || clause.of.is_empty()) && lock.replace(explicit_lock(clause)).is_some() {
+                return Err(Error::DuplicateTableLock { table: table.alias.clone() });
             }
         }
-        for (table, lock) in tables.iter().zip(locks) {
-            let Some(lock) = lock else { continue };
-            for_each_scan(plan, &mut |scan| {
-                if table.references.contains(&scan.reference) && !scan.is_virtual && scan.as_of.is_none() {
-                    scan.lock = Some(lock);
-                    self.properties.locks_rows = true;
-                    if lock.exclusive {
-                        self.uses.record_exclusive_lock(scan.reference);
-                    }
-                }
-            });
-        }
-        Ok(())
     }
+    for (table, lock) in tables.iter().zip(locks) {
+        let Some(lock) = lock else { continue };
+        for_each_scan(plan, &mut |scan| {
+            if table.references.contains(&scan.reference) && !scan.is_virtual && scan.as_of.is_none() {
+                scan.lock = Some(lock);
+                properties.locks_rows = true;
+                if lock.exclusive {
+                    uses.record_exclusive_lock(scan.reference);
+                }
+            }
+        });
+    }
+    Ok(())
 }
 
 fn explicit_lock(clause: &ast::Locking) -> LockClause {

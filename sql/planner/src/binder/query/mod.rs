@@ -2,50 +2,42 @@
 
 pub(crate) mod aggregate;
 pub(crate) mod as_of;
+mod block;
+pub(crate) mod cte;
+mod dependencies;
 pub(crate) mod distinct;
 pub(crate) mod from;
+mod join;
 pub(crate) mod locking;
+mod quantified;
 pub(crate) mod recursion;
 pub(crate) mod rollup;
 pub(crate) mod select;
+mod set_operation;
+pub(crate) mod subqueries;
 pub(crate) mod subquery;
-mod subquery_timing;
+pub(crate) mod subquery_timing;
+pub(crate) mod table;
 pub(crate) mod window;
 
-use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
 use std::rc::Rc;
 
 use rutile_error::{Error, Result};
 use rutile_expr::Expr;
-use rutile_expr::result_metadata::Metadata;
 use rutile_parser::ast;
-use rutile_types::FieldType;
 
-use self::aggregate::TableKeys;
-use self::recursion::RecursionState;
+use self::set_operation::{build_union, common_types, unify_sides};
+use self::window::number_duplicates;
+use super::generic::bind_limit_number;
 use super::scope::{Clause, Scope, ScopeChain};
-use super::{Binder, ExprScope, PLAN_HEIGHT_MAX, QUERY_DEPTH_MAX, ScanPurpose, is_mergeable};
-use crate::plan::exprs::{column_expr, free_columns, height};
-use crate::plan::logical::{
-    CteRows, JoinKind, LimitClause, LogicalCte, LogicalCteRead, LogicalJoin, LogicalPlan, SortKey,
-};
-use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
+use super::types::{cast, unify};
+use super::{Binder, ExprScope};
+use crate::plan::exprs::column_expr;
+use crate::plan::logical::{JoinKind, LimitClause, LogicalJoin, LogicalPlan, SortKey};
+use crate::plan::schema::{OutputColumn, Schema};
 
-/// A common table expression in scope.
-pub(super) struct CteScope {
-    pub name: String,
-    pub columns: Vec<String>,
-    pub(super) query: Rc<ast::Query>,
-    /// The scopes of the queries that enclose the defining query.
-    outer: Option<Rc<ScopeChain>>,
-    /// Number of preceding CTEs that are visible in this one.
-    pub(super) visible: usize,
-    /// Index in `bound_ctes`, set by the first reference.
-    bound: Cell<Option<usize>>,
-    /// State for resolving self-references; `None` without RECURSIVE.
-    pub(super) recursion: Option<RefCell<RecursionState>>,
-}
+/// Maximum height of a query's plan. Lists of subqueries or windows become chains of nodes.
+const PLAN_HEIGHT_MAX: usize = 2000;
 
 impl Binder<'_> {
     /// Binds a query expression, including its WITH, ORDER BY and LIMIT clauses.
@@ -54,12 +46,12 @@ impl Binder<'_> {
         query: &ast::Query,
         outer: Option<&Rc<ScopeChain>>,
     ) -> Result<LogicalPlan> {
-        if self.depth >= QUERY_DEPTH_MAX {
+        if !self.nesting.allows_query() {
             return Err(Error::TooDeep);
         }
         self.ctx.check_cancelled()?;
         // The session handles INTO, which is valid only on the outermost query.
-        if query.into.is_some() && (self.depth > 0 || outer.is_some()) {
+        if query.into.is_some() && (self.nesting.query_depth() > 0 || outer.is_some()) {
             return Err(Error::MisplacedInto);
         }
         self.with_query_scope(query, outer, &|binder| binder.bind_body(query, outer))
@@ -72,129 +64,16 @@ impl Binder<'_> {
         outer: Option<&Rc<ScopeChain>>,
         body: &dyn Fn(&mut Self) -> Result<LogicalPlan>,
     ) -> Result<LogicalPlan> {
-        let ctes_before = self.ctes.len();
+        let ctes_before = self.ctes.count_in_scope();
         if let Some(with) = &query.with {
-            self.add_ctes(with, outer)?;
+            self.ctes.enter_scope(self.ctx, &mut self.resolved_names, with, outer)?;
         }
-        self.depth += 1;
+        self.nesting.enter_query();
         let plan = self.nested(body);
-        self.depth -= 1;
-        self.ctes.truncate(ctes_before);
+        self.nesting.leave_query();
+        self.ctes.leave_scope(ctes_before);
         let plan = plan?;
-        if height(&plan, &self.cte_heights) > PLAN_HEIGHT_MAX { Err(Error::TooDeep) } else { Ok(plan) }
-    }
-
-    pub(super) fn add_ctes(&mut self, with: &ast::With, outer: Option<&Rc<ScopeChain>>) -> Result<()> {
-        let first = self.ctes.len();
-        for cte in &with.ctes {
-            if self.ctes[first..]
-                .iter()
-                .any(|other| self.ctx.schema.name_case().equal(&other.name, &cte.name))
-            {
-                return Err(Error::NonUniqTable { table: cte.name.clone() });
-            }
-            let visible = self.ctes.len();
-            let query = Rc::new(cte.query.clone());
-            if let Some(resolved) = &mut self.resolved_names {
-                resolved.record_copy(&cte.query, Rc::clone(&query));
-            }
-            self.ctes.push(Rc::new(CteScope {
-                name: cte.name.clone(),
-                columns: cte.columns.clone(),
-                query,
-                outer: outer.cloned(),
-                visible,
-                bound: Cell::new(None),
-                recursion: with.recursive.then(RefCell::default),
-            }));
-        }
-        Ok(())
-    }
-
-    pub(super) fn find_cte(&self, name: &str) -> Option<Rc<CteScope>> {
-        self.ctes.iter().rev().find(|cte| self.ctx.schema.name_case().equal(&cte.name, name)).cloned()
-    }
-
-    /// Binds a reference to a common table expression. The first reference also binds the CTE's query.
-    pub(super) fn read_cte(&mut self, cte: &CteScope) -> Result<LogicalCteRead> {
-        let (number, schema) = match cte.bound.get() {
-            Some(number) => (number, self.clone_cte_columns(number)),
-            None if cte.is_open() => return self.bind_self_reference(cte),
-            None => {
-                if let Some(resolved) = &mut self.resolved_names {
-                    resolved.record_use(&cte.query);
-                }
-                let visible = cte.visible + usize::from(cte.recursion.is_some());
-                let hidden = self.ctes.split_off(visible);
-                let purpose = std::mem::replace(&mut self.purpose, ScanPurpose::Read);
-                let plan = match cte.recursion {
-                    Some(_) => self.bind_recursive(cte, &cte.query, cte.outer.as_ref()),
-                    None => self.bind_query(&cte.query, cte.outer.as_ref()),
-                };
-                self.purpose = purpose;
-                self.ctes.truncate(visible);
-                self.ctes.extend(hidden);
-                let mut plan = plan?;
-                if is_mergeable(&cte.query) {
-                    self.mark_merged_query(&mut plan);
-                }
-                self.describe_derived(&plan, &cte.query);
-                self.pin_titles();
-                let schema = plan.schema().clone();
-                self.add_bound_cte(&cte.name, plan);
-                cte.bound.set(Some(self.bound_ctes.len() - 1));
-                (self.bound_ctes.len() - 1, schema)
-            }
-        };
-        let outer_columns = free_columns(&self.bound_ctes[number].plan);
-        let positions = (0..schema.len()).collect();
-        let source = CteRows::All(number);
-        Ok(LogicalCteRead { source, name: cte.name.clone(), positions, schema, outer_columns, rows: 1.0 })
-    }
-
-    /// Appends a plan to `bound_ctes`.
-    fn add_bound_cte(&mut self, name: &str, plan: LogicalPlan) {
-        self.cte_heights.push(height(&plan, &self.cte_heights));
-        self.bound_ctes.push(LogicalCte { name: name.to_owned(), plan, is_speculative: false });
-    }
-
-    /// Turns an uncorrelated plan into a common table expression, and returns a read of it with the same columns.
-    fn read_as_cte(&mut self, name: &str, plan: LogicalPlan) -> LogicalPlan {
-        let read = LogicalPlan::CteRead(LogicalCteRead {
-            source: CteRows::All(self.bound_ctes.len()),
-            name: name.to_owned(),
-            positions: (0..plan.schema().len()).collect(),
-            schema: plan.schema().clone(),
-            outer_columns: Vec::new(),
-            rows: 1.0,
-        });
-        self.add_bound_cte(name, plan);
-        read
-    }
-
-    /// Returns the columns of a CTE under new ids, for a further reference, and records its keys under those
-    /// ids.
-    fn clone_cte_columns(&mut self, number: usize) -> SchemaRef {
-        let original = self.bound_ctes[number].plan.schema().clone();
-        let mut ids: HashMap<ColumnId, ColumnId> = HashMap::new();
-        for id in original.ids() {
-            ids.entry(id).or_insert_with(|| self.new_id());
-        }
-        let new = |id: &ColumnId| ids.get(id).copied();
-        let cloned_keys = self.keys.iter().map(|table| TableKeys {
-            keys: table.keys.iter().filter_map(|key| key.iter().map(new).collect()).collect(),
-            columns: table.columns.iter().filter_map(new).collect(),
-        });
-        let cloned_keys: Vec<TableKeys> = cloned_keys.filter(|table| !table.keys.is_empty()).collect();
-        self.keys.extend(cloned_keys);
-        for (old, new) in &ids {
-            let searchable = self.searchable_columns.get(old).cloned();
-            self.searchable_columns.extend(searchable.map(|column| (*new, column)));
-        }
-        let renamed = |column: &OutputColumn| OutputColumn { id: ids[&column.id], ..column.clone() };
-        let copies: Vec<OutputColumn> = original.columns.iter().map(renamed).collect();
-        original.columns.iter().zip(&copies).for_each(|(column, copy)| self.copy_metadata(column, copy));
-        Schema::new(copies)
+        if self.ctes.height_of(&plan) > PLAN_HEIGHT_MAX { Err(Error::TooDeep) } else { Ok(plan) }
     }
 
     pub(super) fn bind_body(
@@ -254,15 +133,18 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         let left = self.bind_set_expr(left, outer)?;
         let right = self.bind_set_expr(right, outer)?;
-        let types = self.common_types(&[&left, &right])?;
-        let (left, right, unified) = self.unify_sides(left, right, &types)?;
+        let types = common_types(self.ctx.eval, &[&left, &right])?;
+        let (left, right, unified) = unify_sides(&mut self.ids, &mut self.facts, left, right, &types)?;
         let sides = || left.schema().columns.iter().zip(&unified);
         let keeps_coercibility = sides().all(|(own, common)| own.coercibility == common.coercibility);
         let columns =
             sides().map(|(own, common)| OutputColumn { coercibility: common.coercibility, ..own.clone() });
         let columns = Schema::new(columns.collect());
         let (left, right) = if all {
-            (self.number_duplicates(left)?, self.number_duplicates(right)?)
+            (
+                number_duplicates(self.ctx.eval, &mut self.ids, left)?,
+                number_duplicates(self.ctx.eval, &mut self.ids, right)?,
+            )
         } else {
             (LogicalPlan::Distinct { input: Box::new(left) }, right)
         };
@@ -299,8 +181,10 @@ impl Binder<'_> {
         }
         let plans: Vec<&LogicalPlan> =
             std::iter::once(&first).chain(rest.iter().map(|(_, plan)| plan)).collect();
-        let types = self.common_types(&plans)?;
-        rest.into_iter().try_fold(first, |left, (all, right)| self.build_union(all, left, right, &types))
+        let types = common_types(self.ctx.eval, &plans)?;
+        rest.into_iter().try_fold(first, |left, (all, right)| {
+            build_union(&mut self.ids, &mut self.facts, all, left, right, &types)
+        })
     }
 
     /// Binds an operand of UNION, whose order matters only under a LIMIT.
@@ -310,89 +194,9 @@ impl Binder<'_> {
         outer: Option<&Rc<ScopeChain>>,
     ) -> Result<LogicalPlan> {
         if let ast::SetExpr::Query(query) = operand {
-            self.ignores_order = query.limit.is_none() && matches!(query.body, ast::SetExpr::Select(_));
+            self.nesting.ignore_order_of(query);
         }
         self.bind_set_expr(operand, outer)
-    }
-
-    /// Builds the UNION of two plans, with columns of `types`. A chain of unions becomes one node.
-    pub(super) fn build_union(
-        &mut self,
-        all: bool,
-        left: LogicalPlan,
-        right: LogicalPlan,
-        types: &[FieldType],
-    ) -> Result<LogicalPlan> {
-        let (left, right, columns) = self.unify_sides(left, right, types)?;
-        let left = match left {
-            LogicalPlan::Distinct { input } if !all && matches!(*input, LogicalPlan::Union { .. }) => *input,
-            left => left,
-        };
-        let mut inputs = match left {
-            LogicalPlan::Union { inputs, .. } => inputs,
-            left => vec![left],
-        };
-        inputs.push(right);
-        let union = LogicalPlan::Union { inputs, schema: Schema::new(columns) };
-        Ok(if all { union } else { LogicalPlan::Distinct { input: Box::new(union) } })
-    }
-
-    /// Returns the column types of a set operation over `operands`.
-    pub(super) fn common_types(&self, operands: &[&LogicalPlan]) -> Result<Vec<FieldType>> {
-        let width = operands[0].schema().len();
-        if operands.iter().any(|operand| operand.schema().len() != width) {
-            return Err(Error::WrongNumberOfColumns);
-        }
-        let unify = |position: usize| {
-            let sources: Vec<Expr> =
-                operands.iter().map(|operand| column_source(operand, position)).collect();
-            self.unify(&sources.iter().collect::<Vec<_>>())
-        };
-        (0..width).map(unify).collect()
-    }
-
-    /// Casts both sides of a set operation to `types`. Also returns the result columns.
-    fn unify_sides(
-        &mut self,
-        left: LogicalPlan,
-        right: LogicalPlan,
-        types: &[FieldType],
-    ) -> Result<(LogicalPlan, LogicalPlan, Vec<OutputColumn>)> {
-        let mut columns = Vec::with_capacity(types.len());
-        for (position, ty) in types.iter().enumerate() {
-            let sources = [&left, &right].map(|side| column_source(side, position));
-            let sides = [&left.schema().columns[position], &right.schema().columns[position]];
-            let not_null = sides.iter().all(|side| side.ty.not_null);
-            let ty = FieldType { not_null, boolean: false, ..ty.clone() };
-            let metadata =
-                Metadata::set_operation(sides.map(|side| self.metadata.describe(&column_expr(side))), &ty);
-            let column = self.output(&sides[0].name, ty).derived_from(&sources);
-            columns.push(self.described(column, metadata));
-        }
-        Ok((self.cast_to(left, &columns)?, self.cast_to(right, &columns)?, columns))
-    }
-
-    /// Casts a plan's columns to the types of `columns`.
-    fn cast_to(&mut self, plan: LogicalPlan, columns: &[OutputColumn]) -> Result<LogicalPlan> {
-        let schema = plan.schema().clone();
-        let same_types = schema
-            .columns
-            .iter()
-            .zip(columns)
-            .all(|(actual, expected)| super::types::same_representation(&actual.ty, &expected.ty));
-        if same_types {
-            return Ok(plan);
-        }
-        let mut exprs = Vec::new();
-        let mut outputs = Vec::new();
-        for (actual, expected) in schema.columns.iter().zip(columns) {
-            let cast = self.cast(column_expr(actual), &expected.ty)?;
-            let output =
-                self.output(&expected.name, expected.ty.clone()).derived_from([&column_expr(expected)]);
-            outputs.push(self.described(output, expected.describe()));
-            exprs.push(cast);
-        }
-        Ok(LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) })
     }
 
     fn bind_values(
@@ -417,31 +221,22 @@ impl Binder<'_> {
         for i in 0..bound[0].len() {
             let ty = match bound.as_slice() {
                 [row] => row[i].field_type().clone(),
-                rows => self.unify(&rows.iter().map(|row| &row[i]).collect::<Vec<_>>())?,
+                rows => unify(self.ctx.eval, &rows.iter().map(|row| &row[i]).collect::<Vec<_>>())?,
             };
-            let metadata =
-                self.metadata.describe_choice(&bound.iter().map(|row| &row[i]).collect::<Vec<_>>(), &ty);
+            let metadata = self
+                .facts
+                .metadata()
+                .describe_choice(&bound.iter().map(|row| &row[i]).collect::<Vec<_>>(), &ty);
             let column =
-                self.output(&format!("column_{i}"), ty).derived_from(bound.iter().map(|row| &row[i]));
-            columns.push(self.described(column, metadata));
+                self.ids.output(&format!("column_{i}"), ty).derived_from(bound.iter().map(|row| &row[i]));
+            columns.push(self.facts.described(column, metadata));
         }
         for row in &mut bound {
             for (value, column) in row.iter_mut().zip(&columns) {
-                *value = self.cast(value.clone(), &column.ty)?;
+                *value = cast(value.clone(), &column.ty)?;
             }
         }
         Ok(LogicalPlan::Values { rows: bound, schema: Schema::new(columns) })
-    }
-
-    /// Binds `DO expr, …`, which evaluates the expressions and returns no result.
-    pub(super) fn bind_do(&mut self, exprs: &[ast::Expr]) -> Result<LogicalPlan> {
-        let item = |expr: &ast::Expr| ast::SelectItem::Expr {
-            expr: expr.clone(),
-            alias: None,
-            title: String::new(),
-        };
-        let select = ast::Select { items: exprs.iter().map(item).collect(), ..ast::Select::default() };
-        self.bind_select(&select, &[], LimitClause::default(), &[], None)
     }
 
     /// Binds the ORDER BY and LIMIT of a set operation. Keys refer to its output columns by name or ordinal.
@@ -478,7 +273,7 @@ impl Binder<'_> {
             let applies = std::mem::take(&mut names.applies);
             let is_extended = !applies.is_empty();
             for apply in applies {
-                plan = self.apply(plan, apply)?;
+                plan = apply.attach_to(plan);
             }
             plan = with_limit(LogicalPlan::Sort { input: Box::new(plan), keys }, limit);
             if is_extended {
@@ -492,12 +287,20 @@ impl Binder<'_> {
 
     pub(super) fn bind_limit(&mut self, limit: Option<&ast::Limit>) -> Result<LimitClause> {
         let Some(limit) = limit else { return Ok(LimitClause::default()) };
-        let count = Some(self.bind_limit_number(&limit.count, false)?);
-        let offset = limit.offset.as_ref().map(|offset| self.bind_limit_number(offset, true)).transpose()?;
-        let counts_skipped = offset.is_some() && self.depth == 1 && !self.is_dml;
+        let count = Some(bind_limit_number(self, &limit.count, false)?);
+        let offset = limit.offset.as_ref().map(|offset| bind_limit_number(self, offset, true)).transpose()?;
+        let counts_skipped = offset.is_some() && self.nesting.query_depth() == 1 && !self.mode.is_dml;
         let peek = |number: &Option<Expr>| self.ctx.eval.peek(number.as_ref()?)?.as_u64();
         Ok(LimitClause { peeked: (peek(&offset), peek(&count)), offset, count, counts_skipped })
     }
+}
+
+/// Binds `DO expr, …`, which evaluates the expressions and returns no result.
+pub(super) fn bind_do(binder: &mut Binder<'_>, exprs: &[ast::Expr]) -> Result<LogicalPlan> {
+    let item =
+        |expr: &ast::Expr| ast::SelectItem::Expr { expr: expr.clone(), alias: None, title: String::new() };
+    let select = ast::Select { items: exprs.iter().map(item).collect(), ..ast::Select::default() };
+    binder.bind_select(&select, &[], LimitClause::default(), &[], None)
 }
 
 /// `SELECT * FROM name`
@@ -523,19 +326,6 @@ fn lock_last_select(body: &mut ast::SetExpr, clauses: &[ast::Locking]) {
             query.locking = clauses.to_vec();
             *body = ast::SetExpr::Query(Box::new(query));
         }
-    }
-}
-
-/// Returns the expression that computes a column of a plan. Its coercibility determines the collation of a
-/// UNION column.
-fn column_source(plan: &LogicalPlan, position: usize) -> Expr {
-    match plan {
-        LogicalPlan::Project { exprs, .. } => exprs[position].clone(),
-        LogicalPlan::Values { rows, .. } if !rows.is_empty() => rows[0][position].clone(),
-        LogicalPlan::Distinct { input }
-        | LogicalPlan::Sort { input, .. }
-        | LogicalPlan::Limit { input, .. } => column_source(input, position),
-        other => column_expr(&other.schema().columns[position]),
     }
 }
 

@@ -12,8 +12,13 @@ use rutile_error::{Error, Result};
 use rutile_expr::result_metadata::Metadata;
 use rutile_parser::ast;
 
-use super::{CteScope, with_limit};
+use super::cte::CteScope;
+use super::set_operation::{build_union, common_types};
+use super::with_limit;
 use crate::binder::Binder;
+use crate::binder::column_facts::ColumnFacts;
+use crate::binder::ids::IdAllocator;
+use crate::binder::nesting::Nesting;
 use crate::binder::scope::ScopeChain;
 use crate::plan::exprs::{children, column_expr};
 use crate::plan::logical::{CteRows, JoinKind, LogicalCteRead, LogicalPlan, LogicalRecursion};
@@ -50,134 +55,134 @@ impl CteScope {
     }
 }
 
-impl Binder<'_> {
-    /// Binds a common table expression that may reference itself.
-    pub(super) fn bind_recursive(
-        &mut self,
-        cte: &CteScope,
-        query: &ast::Query,
-        outer: Option<&Rc<ScopeChain>>,
-    ) -> Result<LogicalPlan> {
-        let Some(state) = &cte.recursion else { return self.bind_query(query, outer) };
-        self.recursive_cte_count += 1;
-        *state.borrow_mut() =
-            RecursionState { open: true, number: self.recursive_cte_count, ..RecursionState::default() };
-        let plan =
-            self.with_query_scope(query, outer, &|binder| binder.bind_blocks(cte, state, query, outer));
-        state.borrow_mut().open = false;
-        plan
-    }
+/// Binds a common table expression that may reference itself.
+pub(super) fn bind_recursive(
+    binder: &mut Binder<'_>,
+    cte: &CteScope,
+    query: &ast::Query,
+    outer: Option<&Rc<ScopeChain>>,
+) -> Result<LogicalPlan> {
+    let Some(state) = &cte.recursion else { return binder.bind_query(query, outer) };
+    let number = binder.ctes.new_recursion_number();
+    *state.borrow_mut() = RecursionState { open: true, number, ..RecursionState::default() };
+    let plan = binder.with_query_scope(query, outer, &|binder| bind_blocks(binder, cte, state, query, outer));
+    state.borrow_mut().open = false;
+    plan
+}
 
-    fn bind_blocks(
-        &mut self,
-        cte: &CteScope,
-        state: &RefCell<RecursionState>,
-        query: &ast::Query,
-        outer: Option<&Rc<ScopeChain>>,
-    ) -> Result<LogicalPlan> {
-        let mut blocks = Vec::new();
-        collect_blocks(&query.body, false, &mut blocks);
-        state.borrow_mut().is_union = blocks.len() > 1;
-        if blocks.len() == 1 {
-            return self.bind_body(query, outer);
+fn bind_blocks(
+    binder: &mut Binder<'_>,
+    cte: &CteScope,
+    state: &RefCell<RecursionState>,
+    query: &ast::Query,
+    outer: Option<&Rc<ScopeChain>>,
+) -> Result<LogicalPlan> {
+    let mut blocks = Vec::new();
+    collect_blocks(&query.body, false, &mut blocks);
+    state.borrow_mut().is_union = blocks.len() > 1;
+    if blocks.len() == 1 {
+        return binder.bind_body(query, outer);
+    }
+    let mut seed = None;
+    let mut steps = Vec::new();
+    let mut distinct = false;
+    for UnionBranch { distinct: joined_distinct, body } in blocks {
+        {
+            let mut self_reference = state.borrow_mut();
+            self_reference.columns = seed.as_ref().map(|seed: &LogicalPlan| seed.schema().clone());
+            self_reference.depth =
+                binder.nesting.query_depth() + usize::from(matches!(body, ast::SetExpr::Query(_)));
+            self_reference.is_read = false;
         }
-        let mut seed = None;
-        let mut steps = Vec::new();
-        let mut distinct = false;
-        for UnionBranch { distinct: joined_distinct, body } in blocks {
-            {
-                let mut self_reference = state.borrow_mut();
-                self_reference.columns = seed.as_ref().map(|seed: &LogicalPlan| seed.schema().clone());
-                self_reference.depth = self.depth + usize::from(matches!(body, ast::SetExpr::Query(_)));
-                self_reference.is_read = false;
+        let plan = binder.bind_set_expr(body, outer)?;
+        let is_step = state.borrow().is_read;
+        if is_step {
+            check_step(&cte.name, state.borrow().number, body, &plan)?;
+            if distinct && !joined_distinct {
+                return Err(Error::not_supported(
+                    "recursive query blocks with UNION DISTINCT then UNION ALL, in recursive Common Table Expression",
+                ));
             }
-            let plan = self.bind_set_expr(body, outer)?;
-            let is_step = state.borrow().is_read;
-            if is_step {
-                check_step(&cte.name, state.borrow().number, body, &plan)?;
-                if distinct && !joined_distinct {
-                    return Err(Error::not_supported(
-                        "recursive query blocks with UNION DISTINCT then UNION ALL, in recursive Common Table Expression",
-                    ));
+            distinct = joined_distinct;
+            steps.push(plan);
+        } else if !steps.is_empty() {
+            return Err(Error::RecursionWithoutSeed { name: cte.name.clone() });
+        } else {
+            seed = Some(match seed {
+                None => plan,
+                Some(previous) => {
+                    let types = common_types(binder.ctx.eval, &[&previous, &plan])?;
+                    build_union(&mut binder.ids, &mut binder.facts, !joined_distinct, previous, plan, &types)?
                 }
-                distinct = joined_distinct;
-                steps.push(plan);
-            } else if !steps.is_empty() {
-                return Err(Error::RecursionWithoutSeed { name: cte.name.clone() });
-            } else {
-                seed = Some(match seed {
-                    None => plan,
-                    Some(previous) => {
-                        let types = self.common_types(&[&previous, &plan])?;
-                        self.build_union(!joined_distinct, previous, plan, &types)?
-                    }
-                });
-            }
+            });
         }
-        let seed = seed.ok_or_else(|| Error::RecursionWithoutSeed { name: cte.name.clone() })?;
-        let limit = self.bind_limit(query.limit.as_ref())?;
-        if steps.is_empty() {
-            return self.order_and_limit(seed, &query.order_by, limit, outer);
-        }
-        if !query.order_by.is_empty() {
-            return Err(Error::not_supported("ORDER BY over UNION in recursive Common Table Expression"));
-        }
-        if steps.iter().any(|step| step.schema().len() != seed.schema().len()) {
-            return Err(Error::WrongNumberOfColumns);
-        }
-        let schema = self.recursive_cte_schema(cte, seed.schema());
-        let number = state.borrow().number;
-        let seed = Box::new(seed);
-        let recursion = LogicalRecursion { number, seed, steps, distinct, limit: limit.clone(), schema };
-        Ok(with_limit(LogicalPlan::Recursion(recursion), limit))
     }
+    let seed = seed.ok_or_else(|| Error::RecursionWithoutSeed { name: cte.name.clone() })?;
+    let limit = binder.bind_limit(query.limit.as_ref())?;
+    if steps.is_empty() {
+        return binder.order_and_limit(seed, &query.order_by, limit, outer);
+    }
+    if !query.order_by.is_empty() {
+        return Err(Error::not_supported("ORDER BY over UNION in recursive Common Table Expression"));
+    }
+    if steps.iter().any(|step| step.schema().len() != seed.schema().len()) {
+        return Err(Error::WrongNumberOfColumns);
+    }
+    let schema = recursive_cte_schema(&mut binder.ids, &mut binder.facts, cte, seed.schema());
+    let number = state.borrow().number;
+    let seed = Box::new(seed);
+    let recursion = LogicalRecursion { number, seed, steps, distinct, limit: limit.clone(), schema };
+    Ok(with_limit(LogicalPlan::Recursion(recursion), limit))
+}
 
-    /// Returns the CTE's columns as stored. All are nullable, because recursive blocks may produce NULL.
-    fn recursive_cte_schema(&mut self, cte: &CteScope, seed: &SchemaRef) -> SchemaRef {
-        let columns = seed.columns.iter().enumerate().map(|(position, column)| {
-            let name = cte.columns.get(position).unwrap_or(&column.name);
-            let mut ty = column.ty.clone().with_not_null(false);
-            if ty.family() == rutile_types::field_type::Family::Null {
-                ty = rutile_types::FieldType::varchar(0, rutile_types::Collation::Binary);
-            }
-            let metadata = Metadata::set_operation([self.metadata.describe(&column_expr(column))], &ty);
-            // The seed limits the length of the strings that the recursive blocks may produce.
-            if ty.is_string() && !metadata.ty.is_blob() {
-                ty.flen = metadata.ty.flen;
-            }
-            let output = self.output(name, ty).derived_from([&column_expr(column)]);
-            self.described(output, metadata.materialized())
-        });
-        Schema::new(columns.collect())
-    }
+/// Returns the CTE's columns as stored. All are nullable, because recursive blocks may produce NULL.
+fn recursive_cte_schema(
+    ids: &mut IdAllocator,
+    facts: &mut ColumnFacts,
+    cte: &CteScope,
+    seed: &SchemaRef,
+) -> SchemaRef {
+    let columns = seed.columns.iter().enumerate().map(|(position, column)| {
+        let name = cte.columns.get(position).unwrap_or(&column.name);
+        let mut ty = column.ty.clone().with_not_null(false);
+        if ty.family() == rutile_types::field_type::Family::Null {
+            ty = rutile_types::FieldType::varchar(0, rutile_types::Collation::Binary);
+        }
+        let metadata = Metadata::set_operation([facts.metadata().describe(&column_expr(column))], &ty);
+        // The seed limits the length of the strings that the recursive blocks may produce.
+        if ty.is_string() && !metadata.ty.is_blob() {
+            ty.flen = metadata.ty.flen;
+        }
+        let output = ids.output(name, ty).derived_from([&column_expr(column)]);
+        facts.described(output, metadata.materialized())
+    });
+    Schema::new(columns.collect())
+}
 
-    /// Binds a CTE's reference to itself.
-    pub(super) fn bind_self_reference(&mut self, cte: &CteScope) -> Result<LogicalCteRead> {
-        let name = cte.name.clone();
-        let Some(state) = &cte.recursion else {
-            return Err(Error::internal("self-reference in a non-recursive CTE"));
-        };
-        let mut state = state.borrow_mut();
-        if !state.is_union {
-            return Err(Error::RecursionWithoutUnion { name });
-        }
-        let Some(columns) = state.columns.clone() else { return Err(Error::RecursionWithoutSeed { name }) };
-        if state.depth != self.depth || state.is_read {
-            return Err(Error::CteRecursiveRequiresSingleReference { name });
-        }
-        state.is_read = true;
-        let schema = self.recursive_cte_schema(cte, &columns);
-        let positions = (0..schema.len()).collect();
-        let source = CteRows::New(state.number);
-        Ok(LogicalCteRead {
-            source,
-            name,
-            positions,
-            schema,
-            outer_columns: Vec::new(),
-            rows: NEW_ROWS_ESTIMATE,
-        })
+/// Binds a CTE's reference to itself.
+pub(super) fn bind_self_reference(
+    nesting: &Nesting,
+    ids: &mut IdAllocator,
+    facts: &mut ColumnFacts,
+    cte: &CteScope,
+) -> Result<LogicalCteRead> {
+    let name = cte.name.clone();
+    let Some(state) = &cte.recursion else {
+        return Err(Error::internal("self-reference in a non-recursive CTE"));
+    };
+    let mut state = state.borrow_mut();
+    if !state.is_union {
+        return Err(Error::RecursionWithoutUnion { name });
     }
+    let Some(columns) = state.columns.clone() else { return Err(Error::RecursionWithoutSeed { name }) };
+    if state.depth != nesting.query_depth() || state.is_read {
+        return Err(Error::CteRecursiveRequiresSingleReference { name });
+    }
+    state.is_read = true;
+    let schema = recursive_cte_schema(ids, facts, cte, &columns);
+    let positions = (0..schema.len()).collect();
+    let source = CteRows::New(state.number);
+    Ok(LogicalCteRead { source, name, positions, schema, outer_columns: Vec::new(), rows: NEW_ROWS_ESTIMATE })
 }
 
 /// Collects the operands of a chain of unions, in order.

@@ -2,31 +2,20 @@
 //!
 //! Each subquery is bound once, and its outer references remain column references. `subquery_timing` decides
 //! whether its value is a parameter, the output of an `Apply` or the result of a call.
-//!
-//! `IN` is rewritten to EXISTS. Where NULL must be distinguished from FALSE, `x op ANY (…)` is evaluated with
-//! MIN and MAX or by counting comparison results, which preserves three-valued logic.
 
 use rutile_error::{Error, Result};
 use rutile_expr::Expr;
 use rutile_parser::ast;
 use rutile_parser::ast::BinaryOp;
 
-use super::from::has_no_table;
-use crate::binder::{Binder, ExprScope, ScanPurpose};
-use crate::plan::exprs::{
-    column_expr, count_nodes, free_columns, is_volatile, is_volatile_by_itself, locks_rows, varies,
-    with_filter,
-};
-use crate::plan::logical::{LogicalAggregate, LogicalApply, LogicalPlan};
+use super::quantified::COPIED_NODES_MAX;
+use super::subquery_timing::SubqueryPlanner;
+use crate::binder::mode::ScanPurpose;
+use crate::binder::{Binder, ExprScope};
+use crate::plan::exprs::{column_expr, count_nodes};
+use crate::plan::logical::{LogicalApply, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};
-
-/// Maximum number of plan nodes in a subquery that may be duplicated by a rewrite. A larger subquery is
-/// evaluated in a single pass.
-const COPIED_NODES_MAX: usize = 40;
-
-/// Maximum number of values in a row whose comparison with a subquery is split into cases by their NULLs.
-const MATCHED_VALUES_MAX: usize = 3;
 
 /// A subquery to run per row of the clause's input; expressions refer to `output`.
 #[derive(Debug, Clone)]
@@ -36,7 +25,33 @@ pub(crate) struct PendingApply {
     pub output: OutputColumn,
 }
 
+impl PendingApply {
+    /// Adds the subquery as an Apply node on top of `plan`.
+    pub fn attach_to(self, plan: LogicalPlan) -> LogicalPlan {
+        let columns = plan.schema().columns.iter().cloned().chain([self.output]).collect();
+        LogicalPlan::Apply(LogicalApply {
+            outer: Box::new(plan),
+            inner: Box::new(self.plan),
+            kind: ApplyKind::Value(self.kind),
+            bindings: Vec::new(),
+            schema: Schema::new(columns),
+        })
+    }
+}
+
 impl Binder<'_> {
+    fn subquery_planner(&mut self) -> SubqueryPlanner<'_> {
+        SubqueryPlanner {
+            ctx: self.ctx,
+            builder: self.params.builder(self.ctx.eval),
+            nesting: &self.nesting,
+            routines: &self.routines,
+            ids: &mut self.ids,
+            ctes: &mut self.ctes,
+            subqueries: &mut self.subqueries,
+        }
+    }
+
     /// `(SELECT …)` as a value.
     pub(crate) fn bind_scalar_subquery(
         &mut self,
@@ -47,9 +62,9 @@ impl Binder<'_> {
         if plan.schema().len() != 1 {
             return Err(Error::OperandColumns { columns: 1 });
         }
-        let metadata = self.metadata.describe(&column_expr(&plan.schema().columns[0])).into_operand();
-        let value = self.subquery_value(plan, SubqueryKind::Scalar, names);
-        self.metadata.record(&value, metadata);
+        let metadata = self.facts.metadata().describe(&column_expr(&plan.schema().columns[0])).into_operand();
+        let value = self.subquery_planner().subquery_value(plan, SubqueryKind::Scalar, names);
+        self.facts.record_metadata(&value, metadata);
         Ok(value)
     }
 
@@ -72,16 +87,16 @@ impl Binder<'_> {
                 exprs,
                 schema: Schema::new(vec![column]),
             };
-            values.push(self.subquery_value(projection, SubqueryKind::Scalar, names));
+            values.push(self.subquery_planner().subquery_value(projection, SubqueryKind::Scalar, names));
         }
         Ok(values)
     }
 
     /// `EXISTS (…)` as a value.
     pub(crate) fn bind_exists(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<Expr> {
-        self.ignores_columns = matches!(&query.body, ast::SetExpr::Select(select) if select.having.is_none());
+        self.nesting.ignore_columns_of(query);
         let plan = self.bind_unordered(query, names)?;
-        Ok(self.subquery_value(plan, SubqueryKind::Exists, names))
+        Ok(self.subquery_planner().subquery_value(plan, SubqueryKind::Exists, names))
     }
 
     /// Binds a condition. FALSE and NULL both reject the row, so `IN` need not distinguish them.
@@ -104,8 +119,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Binds `left IN (SELECT …)` as "an equal row exists", and `NOT IN` as "no row is equal or compares as
-    /// NULL".
+    /// Binds `left [NOT] IN (query)` as a condition.
     fn in_condition(
         &mut self,
         left: &ast::Expr,
@@ -115,94 +129,7 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         let left = self.bind_compared_row(left, names)?;
         let plan = self.bind_unordered(query, names)?;
-        let right: Vec<Expr> = plan.schema().columns.iter().map(column_expr).collect();
-        let may_join = || {
-            let is_copied = negated && left.len() > 1;
-            !(names.in_branch
-                || is_copied
-                || has_no_table(&plan)
-                || is_volatile_by_itself(&plan)
-                || self.functions_may_write())
-        };
-        let volatile = (is_volatile(&plan) && !may_join()) || self.has_volatile_alias(&left);
-        if left.len() != right.len() || volatile || is_single_row(&plan) {
-            return self.quantified(left, if negated { "<>" } else { "=" }, negated, plan, names);
-        }
-        let is_nullable = |(l, r): (&Expr, &Expr)| !(l.field_type().not_null && r.field_type().not_null);
-        // Without one plain equality, a join of rows would have no hash key.
-        if negated && left.iter().zip(&right).all(is_nullable) && has_few_match_cases(&left, &plan) {
-            let cases = self.match_cases(&left, &right, &plan, names)?;
-            let may_match = self.connect("or", cases)?;
-            return self.call("not", vec![may_match]);
-        }
-        let mut conditions = Vec::with_capacity(left.len());
-        for (l, r) in left.iter().zip(&right) {
-            let equal = self.call("=", vec![l.clone(), r.clone()])?;
-            conditions.push(if negated && is_nullable((l, r)) {
-                let differs = self.call("is_false", vec![equal])?;
-                self.call("not", vec![differs])?
-            } else {
-                equal
-            });
-        }
-        let exists = self.has_matching_row(&left, plan, conditions, names)?;
-        if negated { self.call("not", vec![exists]) } else { Ok(exists) }
-    }
-
-    /// Builds one test for each way in which a row of `plan` can fail to differ from `left`: each pair of values is
-    /// equal, or one of them is NULL. The first test is for an equal row. Each becomes a join on equalities.
-    fn match_cases(
-        &mut self,
-        left: &[Expr],
-        right: &[Expr],
-        plan: &LogicalPlan,
-        names: &mut ExprScope<'_>,
-    ) -> Result<Vec<Expr>> {
-        // Each case has conditions on `left` alone, and conditions on the row.
-        let mut cases: Vec<(Vec<Expr>, Vec<Expr>)> = vec![(Vec::new(), Vec::new())];
-        let and =
-            |conditions: &[Expr], last: Expr| conditions.iter().cloned().chain([last]).collect::<Vec<_>>();
-        for (l, r) in left.iter().zip(right) {
-            for (outer, inner) in std::mem::take(&mut cases) {
-                cases.push((outer.clone(), and(&inner, self.call("=", vec![l.clone(), r.clone()])?)));
-                if !r.field_type().not_null {
-                    cases.push((outer.clone(), and(&inner, self.call("is_null", vec![r.clone()])?)));
-                }
-                if !l.field_type().not_null {
-                    cases.push((and(&outer, self.call("is_null", vec![l.clone()])?), inner));
-                }
-            }
-        }
-        let mut tests = Vec::with_capacity(cases.len());
-        for (outer, inner) in cases {
-            let exists = self.has_matching_row(left, plan.clone(), inner, names)?;
-            tests.push(self.connect("and", and(&outer, exists))?);
-        }
-        Ok(tests)
-    }
-
-    /// Builds the test for a row of an IN subquery that satisfies `conditions`, its comparisons with `left`.
-    fn has_matching_row(
-        &mut self,
-        left: &[Expr],
-        mut plan: LogicalPlan,
-        conditions: Vec<Expr>,
-        names: &mut ExprScope<'_>,
-    ) -> Result<Expr> {
-        // MySQL computes an uncorrelated IN subquery once. Even in a branch it must become a join, and not be
-        // scanned again for each row.
-        let is_join = left.iter().any(|value| !value.columns().is_empty())
-            && !left.iter().any(Expr::may_raise)
-            && free_columns(&plan).is_empty();
-        let in_branch = names.in_branch;
-        let has_rows = if in_branch && is_join { self.defer_diagnostics(&mut plan) } else { None };
-        names.in_branch = in_branch && !is_join;
-        let exists = self.subquery_value(with_filter(plan, conditions), SubqueryKind::Exists, names);
-        names.in_branch = in_branch;
-        match has_rows {
-            Some(has_rows) => self.call("and", vec![has_rows, exists]),
-            None => Ok(exists),
-        }
+        self.subquery_planner().in_test(left, plan, negated, names)
     }
 
     /// `left op ANY|ALL (SELECT …)` as a value; `IN` is `= ANY`, `NOT IN` is `<> ALL`.
@@ -216,227 +143,27 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         let left = self.bind_compared_row(left, names)?;
         let plan = self.bind_unordered(query, names)?;
-        self.quantified(left, op, all, plan, names)
-    }
-
-    fn quantified(
-        &mut self,
-        left: Vec<Expr>,
-        op: &'static str,
-        all: bool,
-        plan: LogicalPlan,
-        names: &mut ExprScope<'_>,
-    ) -> Result<Expr> {
-        let right: Vec<Expr> = plan.schema().columns.iter().map(column_expr).collect();
-        if left.len() != right.len() {
-            return Err(Error::OperandColumns { columns: left.len() });
-        }
-        let by_equality = matches!((op, all), ("=", false) | ("<>", true));
-        if left.len() > 1 && !by_equality {
-            return Err(Error::OperandColumns { columns: 1 });
-        }
-        if let ([left], [_]) = (left.as_slice(), right.as_slice())
-            && is_single_row(&plan)
-        {
-            let value = self.subquery_value(plan, SubqueryKind::Scalar, names);
-            return self.call(op, vec![self.resolve_alias(left.clone()), value]);
-        }
-        // The stored functions of an uncorrelated subquery are called once for each of its rows, when it is first read.
-        let is_stored = is_volatile(&plan)
-            && !is_volatile_by_itself(&plan)
-            && !has_no_table(&plan)
-            && free_columns(&plan).is_empty();
-        let plan = if is_stored { self.read_as_cte("<subquery>", plan) } else { plan };
-        // A join would read it even if its branch is not taken.
-        let volatile = is_volatile(&plan) || self.has_volatile_alias(&left) || (is_stored && names.in_branch);
-        let can_duplicate = !volatile && count_nodes(&plan) <= COPIED_NODES_MAX;
-        match (left.as_slice(), right.as_slice()) {
-            ([left], [right]) if can_duplicate && by_equality => self.in_value(left, right, plan, all, names),
-            ([left], [right]) if can_duplicate && have_same_ordering(left, right) => {
-                self.compare_with_min_max(left, right, plan, op, all, names)
-            }
-            _ if can_duplicate && has_few_match_cases(&left, &plan) => {
-                let cases = self.match_cases(&left, &right, &plan, names)?.into_iter().enumerate();
-                let whens =
-                    cases.map(|(i, case)| (case, if i == 0 { Expr::bool(!all) } else { Expr::null() }));
-                self.boolean_case(whens.collect(), Some(Expr::bool(all)))
-            }
-            _ => {
-                let outcome = self.compare_with_subquery_row(&left, &right, op)?;
-                let plan = self.count_outcomes(plan, outcome, all)?;
-                Ok(self.subquery_value(plan, SubqueryKind::Scalar, names))
-            }
-        }
-    }
-
-    /// Builds `left op right`. Two rows are equal if all their values are equal.
-    fn compare_with_subquery_row(&mut self, left: &[Expr], right: &[Expr], op: &'static str) -> Result<Expr> {
-        let compare =
-            |(l, r): (&Expr, &Expr)| self.call(if op == "<>" { "=" } else { op }, vec![l.clone(), r.clone()]);
-        let outcome = self.connect("and", left.iter().zip(right).map(compare).collect::<Result<_>>()?)?;
-        if op == "<>" { self.call("not", vec![outcome]) } else { Ok(outcome) }
-    }
-
-    /// Builds `left IN (plan)` as a value: 1 if an equal row exists, else NULL if a comparison is unknown,
-    /// else 0. Each case is tested by an EXISTS.
-    fn in_value(
-        &mut self,
-        left: &Expr,
-        right: &Expr,
-        plan: LogicalPlan,
-        negated: bool,
-        names: &mut ExprScope<'_>,
-    ) -> Result<Expr> {
-        let equal = self.call("=", vec![left.clone(), right.clone()])?;
-        let has_match =
-            self.has_matching_row(std::slice::from_ref(left), plan.clone(), vec![equal], names)?;
-        let mut whens = vec![(has_match, Expr::bool(!negated))];
-        if !right.field_type().not_null {
-            let is_null = self.call("is_null", vec![right.clone()])?;
-            let unknown =
-                self.subquery_value(with_filter(plan.clone(), vec![is_null]), SubqueryKind::Exists, names);
-            whens.push((unknown, Expr::null()));
-        }
-        if !left.field_type().not_null {
-            let has_rows = self.subquery_value(plan, SubqueryKind::Exists, names);
-            let is_null = self.call("is_null", vec![left.clone()])?;
-            whens.push((self.call("and", vec![is_null, has_rows])?, Expr::null()));
-        }
-        self.boolean_case(whens, Some(Expr::bool(negated)))
-    }
-
-    /// Builds `left op ANY|ALL (plan)` for an inequality, `= ALL` or `<> ANY` from the subquery's MIN and
-    /// MAX, whether it contains NULL, and whether it is empty.
-    fn compare_with_min_max(
-        &mut self,
-        left: &Expr,
-        right: &Expr,
-        plan: LogicalPlan,
-        op: &'static str,
-        all: bool,
-        names: &mut ExprScope<'_>,
-    ) -> Result<Expr> {
-        let functions: &[&str] = match (op, all) {
-            ("<" | "<=", true) | (">" | ">=", false) => &["min"],
-            ("<" | "<=", false) | (">" | ">=", true) => &["max"],
-            _ => &["min", "max"],
-        };
-        // Geometries have no order, but those that are equal have the same bytes.
-        let right = &if right.field_type().is_geometry() && functions.len() == 2 {
-            self.call("binary", vec![right.clone()])?
-        } else {
-            right.clone()
-        };
-        let mut outcome: Option<Expr> = None;
-        let mut min_or_max = Expr::null();
-        for name in functions {
-            let call = self.simple_aggregate(name, vec![right.clone()])?;
-            let schema = Schema::new(vec![call.output.clone()]);
-            let input = Box::new(plan.clone());
-            let group = Vec::new();
-            let aggregate =
-                LogicalPlan::Aggregate(LogicalAggregate { input, group, calls: vec![call], schema });
-            min_or_max = self.subquery_value(aggregate, SubqueryKind::Scalar, names);
-            let comparison = self.call(op, vec![left.clone(), min_or_max.clone()])?;
-            outcome = Some(match outcome {
-                None => comparison,
-                Some(previous) => self.call(if all { "and" } else { "or" }, vec![previous, comparison])?,
-            });
-        }
-        let outcome = outcome.ok_or_else(|| Error::internal("quantified comparison has no MIN or MAX"))?;
-        let is_decisive = self.call(if all { "is_false" } else { "is_true" }, vec![outcome.clone()])?;
-        let mut whens = vec![(is_decisive, Expr::bool(!all))];
-        if !right.field_type().not_null {
-            let is_null = self.call("is_null", vec![right.clone()])?;
-            let unknown = self.subquery_value(with_filter(plan, vec![is_null]), SubqueryKind::Exists, names);
-            whens.push((unknown, Expr::null()));
-        }
-        // The subquery is empty.
-        whens.push((self.call("is_null", vec![min_or_max])?, Expr::bool(all)));
-        self.boolean_case(whens, Some(outcome))
-    }
-
-    /// Builds a boolean CASE whose results are TRUE, FALSE or NULL.
-    fn boolean_case(&self, whens: Vec<(Expr, Expr)>, otherwise: Option<Expr>) -> Result<Expr> {
-        let mut value = self.case(whens, otherwise)?;
-        if let Expr::Call(call) = &mut value {
-            call.field_type.boolean = true;
-        }
-        Ok(value)
-    }
-
-    /// Builds a one-row plan that says whether `outcome` is true for any (or all) rows of `plan`. The result
-    /// is NULL if it depends on unknown outcomes.
-    fn count_outcomes(&mut self, plan: LogicalPlan, outcome: Expr, all: bool) -> Result<LogicalPlan> {
-        let truth = if all { self.call("not", vec![outcome])? } else { outcome };
-        let non_null = self.simple_aggregate("count", vec![truth.clone()])?;
-        let decisive = self.simple_aggregate("max", vec![truth])?;
-        let total = self.simple_aggregate("count", Vec::new())?;
-        let non_null_column = column_expr(&non_null.output);
-        let decisive_column = column_expr(&decisive.output);
-        let total_column = column_expr(&total.output);
-        let schema =
-            Schema::new(vec![non_null.output.clone(), decisive.output.clone(), total.output.clone()]);
-        let counted = LogicalPlan::Aggregate(LogicalAggregate {
-            input: Box::new(plan),
-            group: Vec::new(),
-            calls: vec![non_null, decisive, total],
-            schema,
-        });
-        let decided = self.call("=", vec![decisive_column, Expr::int(1)])?;
-        let unknown = self.call("<", vec![non_null_column, total_column])?;
-        let value = self.boolean_case(
-            vec![(decided, Expr::bool(!all)), (unknown, Expr::null())],
-            Some(Expr::bool(all)),
-        )?;
-        let output = self.output("", value.field_type().clone());
-        Ok(LogicalPlan::Project {
-            input: Box::new(counted),
-            exprs: vec![value],
-            schema: Schema::new(vec![output]),
-        })
+        self.subquery_planner().quantified(left, op, all, plan, names)
     }
 
     fn bind_inner(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<LogicalPlan> {
-        let purpose = std::mem::replace(&mut self.purpose, ScanPurpose::Read);
         let collects = names.aggregates.is_some() && !names.in_aggregate;
         let saved = names.chain.aggregates.replace(collects.then(Vec::new));
-        let plan = self.bind_query(query, Some(names.chain));
+        let plan = self.with_mode(self.mode.with_purpose(ScanPurpose::Read), |binder| {
+            binder.bind_query(query, Some(names.chain))
+        });
         let outer_aggregates = names.chain.aggregates.replace(saved);
         if let Some(aggregates) = &mut names.aggregates {
             aggregates.calls.extend(outer_aggregates.into_iter().flatten());
         }
-        self.purpose = purpose;
         plan
     }
 
     /// Binds the subquery of EXISTS, IN, ANY or ALL, whose order matters only under a LIMIT.
     fn bind_unordered(&mut self, query: &ast::Query, names: &mut ExprScope<'_>) -> Result<LogicalPlan> {
-        self.ignores_order = query.limit.is_none() && matches!(query.body, ast::SetExpr::Select(_));
+        self.nesting.ignore_order_of(query);
         self.bind_inner(query, names)
     }
-
-    /// Adds an Apply node on top of `plan`.
-    pub(crate) fn apply(&mut self, plan: LogicalPlan, pending: PendingApply) -> Result<LogicalPlan> {
-        let PendingApply { plan: inner, kind, output } = pending;
-        let columns = plan.schema().columns.iter().cloned().chain([output]).collect();
-        let outer = Box::new(plan);
-        let inner = Box::new(inner);
-        let schema = Schema::new(columns);
-        let kind = ApplyKind::Value(kind);
-        Ok(LogicalPlan::Apply(LogicalApply { outer, inner, kind, bindings: Vec::new(), schema }))
-    }
-}
-
-/// Returns whether a comparison of the row `left` with an uncorrelated subquery may copy it for each of its
-/// `match_cases`.
-fn has_few_match_cases(left: &[Expr], plan: &LogicalPlan) -> bool {
-    (2..=MATCHED_VALUES_MAX).contains(&left.len())
-        && left.iter().any(|value| !value.columns().is_empty())
-        && !left.iter().any(|value| varies(value) || value.runs_subquery())
-        && count_nodes(plan) * 3usize.pow(left.len() as u32) <= COPIED_NODES_MAX * 4
-        && free_columns(plan).is_empty()
-        && !locks_rows(plan)
 }
 
 /// Returns whether a plan produces exactly one row: an aggregate without GROUP BY or HAVING.
@@ -444,24 +171,6 @@ pub(super) fn is_single_row(plan: &LogicalPlan) -> bool {
     match plan {
         LogicalPlan::Project { input, .. } => is_single_row(input),
         LogicalPlan::Aggregate(aggregate) => aggregate.group.is_empty(),
-        _ => false,
-    }
-}
-
-/// Returns whether both types sort in the same order, so that comparing with MIN or MAX is equivalent to
-/// comparing with all values.
-fn have_same_ordering(left: &Expr, right: &Expr) -> bool {
-    use rutile_types::field_type::Family;
-    let l = left.field_type();
-    let r = right.field_type();
-    match (l.family(), r.family()) {
-        (Family::Int | Family::Decimal, Family::Int | Family::Decimal) => true,
-        (Family::Double, Family::Int | Family::Decimal | Family::Double)
-        | (Family::Int | Family::Decimal, Family::Double)
-        | (Family::Duration, Family::Duration) => true,
-        // A TIMESTAMP is compared with other types in local time, which can go backwards.
-        (Family::Time, Family::Time) => l.is_timestamp() == r.is_timestamp(),
-        (Family::String, Family::String) => l.collation == r.collation,
         _ => false,
     }
 }

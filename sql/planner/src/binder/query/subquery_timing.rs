@@ -20,11 +20,18 @@ use rutile_schema::statistics::model::PSEUDO_ROWS;
 use rutile_types::FieldType;
 use rutile_types::field_type::Family;
 
+use super::cte::Ctes;
 use super::from::has_no_table;
+use super::subqueries::Subqueries;
 use super::subquery::PendingApply;
+use crate::binder::builder::ExprBuilder;
 use crate::binder::expr::search_key::SearchRole;
+use crate::binder::ids::IdAllocator;
+use crate::binder::nesting::Nesting;
+use crate::binder::routines::Routines;
 use crate::binder::scope::Clause;
 use crate::binder::{Binder, ExprScope};
+use crate::context::BindContext;
 use crate::optimizer::rules::decorrelate::can_become_join;
 use crate::plan::exprs::{
     any_expr, children, column_expr, for_all_exprs_mut, for_each_expr, free_columns, is_volatile,
@@ -36,29 +43,20 @@ use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming};
 /// Row count above which a table is too large to scan once per outer row.
 const RESCANNED_ROWS_MAX: f64 = 5_000.0;
 
-impl Binder<'_> {
-    /// Binds an operand that is evaluated only if the preceding operands do not decide the result.
-    pub(crate) fn bind_branch(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
-        let in_case = std::mem::replace(&mut names.in_case, true);
-        let bound = self.bind_logical_branch(expr, names);
-        names.in_case = in_case;
-        bound
-    }
+/// Turns the bound plan of a subquery into an expression. It binds no syntax, so it does not recurse into the binder.
+pub(super) struct SubqueryPlanner<'b> {
+    pub ctx: BindContext<'b>,
+    pub builder: ExprBuilder<'b>,
+    pub nesting: &'b Nesting,
+    pub routines: &'b Routines,
+    pub ids: &'b mut IdAllocator,
+    pub ctes: &'b mut Ctes,
+    pub subqueries: &'b mut Subqueries,
+}
 
-    /// Like [`Binder::bind_branch`], for the right operand of AND or OR.
-    pub(crate) fn bind_logical_branch(
-        &mut self,
-        expr: &ast::Expr,
-        names: &mut ExprScope<'_>,
-    ) -> Result<Expr> {
-        let in_branch = std::mem::replace(&mut names.in_branch, true);
-        let bound = self.bind_expr(expr, names);
-        names.in_branch = in_branch;
-        bound
-    }
-
+impl SubqueryPlanner<'_> {
     /// Returns the expression for a subquery's value.
-    pub(super) fn subquery_value(
+    pub fn subquery_value(
         &mut self,
         mut plan: LogicalPlan,
         kind: SubqueryKind,
@@ -73,14 +71,17 @@ impl Binder<'_> {
         };
         let outer_columns = free_columns(&plan);
         let outer_ids: Vec<_> = outer_columns.iter().flat_map(Expr::columns).collect();
-        let volatile = self.has_volatile_alias(&outer_columns)
+        let volatile = self.subqueries.has_volatile_alias(&outer_columns)
             || (is_volatile(&plan) && self.runs_each_time(&plan, kind, !outer_ids.is_empty(), names));
         let on_demand = match () {
             () if volatile => true,
             () if outer_ids.is_empty() && !self.routines.is_empty() && self.may_call_functions(&plan) => true,
             // Other clauses see many more rows than the result has, and gain from pushdown and index ranges.
             () if outer_ids.is_empty() => {
-                names.in_branch && names.clause == Clause::FieldList && !names.in_aggregate && self.depth <= 1
+                names.in_branch
+                    && names.clause == Clause::FieldList
+                    && !names.in_aggregate
+                    && self.nesting.query_depth() <= 1
             }
             () if !names.has_input || outer_ids.iter().any(|id| names.assigned_columns.contains(id)) => true,
             () => {
@@ -89,7 +90,7 @@ impl Binder<'_> {
             }
         };
         if !on_demand && !outer_ids.is_empty() {
-            let mut output = self.output("", ty);
+            let mut output = self.ids.output("", ty);
             if output.ty.has_charset() {
                 output.coercibility = coercibility;
             }
@@ -97,7 +98,7 @@ impl Binder<'_> {
             names.applies.push(PendingApply { plan, kind, output });
             return expr;
         }
-        let slot = self.new_slot();
+        let slot = self.ids.new_slot();
         if !on_demand {
             let timing = if names.in_branch { SubqueryTiming::Speculative } else { SubqueryTiming::Eager };
             self.subqueries.push(LogicalSubquery { kind, plan, slot, timing });
@@ -106,8 +107,9 @@ impl Binder<'_> {
         if volatile {
             stabilize_variables(&mut plan);
         }
-        let outer_values = outer_columns.into_iter().map(|column| self.resolve_alias(column)).collect();
-        let bindings = outer_ids.into_iter().map(|id| (id, self.new_slot())).collect();
+        let outer_values =
+            outer_columns.into_iter().map(|column| self.subqueries.resolve_alias(column)).collect();
+        let bindings = outer_ids.into_iter().map(|id| (id, self.ids.new_slot())).collect();
         self.subqueries.push(LogicalSubquery {
             kind,
             plan,
@@ -130,11 +132,12 @@ impl Binder<'_> {
         }
         if is_correlated {
             let may_join = kind == SubqueryKind::Exists && names.has_input && !names.in_branch;
-            return !may_join || self.functions_may_write() || !can_become_join(plan, kind);
+            return !may_join || self.routines.may_write(self.ctx) || !can_become_join(plan, kind);
         }
         // MySQL replaces a subquery without tables by its expression.
         has_no_table(plan)
-            && (names.search_role == SearchRole::None || any_expr(plan, &|expr| !self.is_deterministic(expr)))
+            && (names.search_role == SearchRole::None
+                || any_expr(plan, &|expr| !self.routines.is_deterministic(expr)))
     }
 
     /// Returns whether a plan may call stored functions: itself, in a subquery or in a common table expression.
@@ -142,7 +145,7 @@ impl Binder<'_> {
         let mut calls = matches!(
             plan,
             LogicalPlan::CteRead(LogicalCteRead { source: CteRows::All(cte), .. })
-                if any_expr(&self.bound_ctes[*cte].plan, &Expr::runs_subquery)
+                if any_expr(self.ctes.plan(*cte), &Expr::runs_subquery)
         );
         for_each_expr(plan, &mut |expr| calls |= expr.runs_subquery());
         calls || children(plan).into_iter().any(|child| self.may_call_functions(child))
@@ -151,70 +154,40 @@ impl Binder<'_> {
     /// Keeps an uncorrelated subquery that is joined in a branch from raising errors and warnings until the
     /// branch is taken. Its rows are computed before the statement, and `plan` becomes a read of them. Returns a
     /// parameter that is true if there are rows, and whose evaluation raises the diagnostics.
-    pub(super) fn defer_diagnostics(&mut self, plan: &mut LogicalPlan) -> Option<Expr> {
-        if !(values_may_raise(plan) || self.reads_subquery(plan)) || reads_large_table(plan) {
+    pub fn defer_diagnostics(&mut self, plan: &mut LogicalPlan) -> Option<Expr> {
+        if !(values_may_raise(plan) || self.subqueries.is_read_by(plan)) || reads_large_table(plan) {
             return None;
         }
-        let number = self.bound_ctes.len();
-        let read = self.read_as_cte("<subquery>", std::mem::replace(plan, LogicalPlan::dual()));
+        let read =
+            self.ctes.read_as_speculative_cte("<subquery>", std::mem::replace(plan, LogicalPlan::dual()));
         *plan = read.clone();
-        self.bound_ctes[number].is_speculative = true;
         let kind = SubqueryKind::Exists;
-        let slot = self.new_slot();
+        let slot = self.ids.new_slot();
         let timing = SubqueryTiming::Speculative;
         self.subqueries.push(LogicalSubquery { kind, plan: read, slot, timing });
         Some(Expr::param(slot, FieldType::boolean().with_not_null(true)))
     }
+}
 
-    /// Returns whether a plan reads the parameter of another subquery, whose error it would raise.
-    fn reads_subquery(&self, plan: &LogicalPlan) -> bool {
-        let is_subquery = |slot: usize| self.subqueries.iter().any(|subquery| subquery.slot == slot);
-        any_expr(plan, &|expr| {
-            let mut found = false;
-            expr.visit(&mut |part| {
-                found |= matches!(part, Expr::Param { index, .. } if is_subquery(*index));
-                !found
-            });
-            found
-        })
+impl Binder<'_> {
+    /// Binds an operand that is evaluated only if the preceding operands do not decide the result.
+    pub(crate) fn bind_branch(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
+        let in_case = std::mem::replace(&mut names.in_case, true);
+        let bound = self.bind_logical_branch(expr, names);
+        names.in_case = in_case;
+        bound
     }
 
-    /// Returns whether any of `exprs` refers to a volatile value of an enclosing query.
-    pub(super) fn has_volatile_alias(&self, exprs: &[Expr]) -> bool {
-        exprs.iter().flat_map(Expr::columns).any(|id| self.volatile_aliases.contains_key(&id))
-    }
-
-    /// Returns the volatile value that `expr` stands for, or else `expr`.
-    pub(super) fn resolve_alias(&self, expr: Expr) -> Expr {
-        match &expr {
-            Expr::Column { index, .. } => self.volatile_aliases.get(index).cloned().unwrap_or(expr),
-            _ => expr,
-        }
-    }
-
-    /// Returns the expression by which a subquery refers to an item of an outer select list. A volatile item
-    /// is evaluated once before each run of the subquery, instead of for each of the subquery's rows.
-    pub(crate) fn outer_item_value(&mut self, item: Expr) -> Result<Expr> {
-        let value = match (item.function_name(), item.args()) {
-            // The item has been evaluated already, and its variable holds the result.
-            (Some("setvar"), [name, _]) => {
-                let sample = Expr::literal(rutile_types::Datum::Null, item.field_type().clone());
-                let mut read = self.call("getvar_now", vec![name.clone(), sample])?;
-                if let Expr::Call(call) = &mut read
-                    && [&call.field_type, item.field_type()].iter().all(|ty| ty.family() == Family::Decimal)
-                {
-                    call.field_type.decimals = item.field_type().decimals;
-                }
-                read
-            }
-            _ => item,
-        };
-        if !varies(&value) {
-            return Ok(value);
-        }
-        let column = self.output("", value.field_type().clone()).derived_from([&value]);
-        self.volatile_aliases.insert(column.id, value);
-        Ok(column_expr(&column))
+    /// Like [`Binder::bind_branch`], for the right operand of AND or OR.
+    pub(crate) fn bind_logical_branch(
+        &mut self,
+        expr: &ast::Expr,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
+        let in_branch = std::mem::replace(&mut names.in_branch, true);
+        let bound = self.bind_expr(expr, names);
+        names.in_branch = in_branch;
+        bound
     }
 
     /// Binds the left operand of IN, ANY or ALL, which becomes part of the subquery's plan. A value that
@@ -226,12 +199,38 @@ impl Binder<'_> {
     ) -> Result<Vec<Expr>> {
         let mut values = self.bind_searched_row(left, names)?;
         for value in values.iter_mut().filter(|value| varies(value)) {
-            let column = self.output("", value.field_type().clone()).derived_from([&*value]);
-            let computed = std::mem::replace(value, column_expr(&column));
-            self.volatile_aliases.insert(column.id, computed);
+            *value = self.subqueries.alias_volatile(&mut self.ids, std::mem::replace(value, Expr::null()));
         }
         Ok(values)
     }
+}
+
+/// Returns the expression by which a subquery refers to an item of an outer select list. A volatile item
+/// is evaluated once before each run of the subquery, instead of for each of the subquery's rows.
+pub(in crate::binder) fn outer_item_value(
+    builder: ExprBuilder<'_>,
+    ids: &mut IdAllocator,
+    subqueries: &mut Subqueries,
+    item: Expr,
+) -> Result<Expr> {
+    let value = match (item.function_name(), item.args()) {
+        // The item has been evaluated already, and its variable holds the result.
+        (Some("setvar"), [name, _]) => {
+            let sample = Expr::literal(rutile_types::Datum::Null, item.field_type().clone());
+            let mut read = builder.call("getvar_now", vec![name.clone(), sample])?;
+            if let Expr::Call(call) = &mut read
+                && [&call.field_type, item.field_type()].iter().all(|ty| ty.family() == Family::Decimal)
+            {
+                call.field_type.decimals = item.field_type().decimals;
+            }
+            read
+        }
+        _ => item,
+    };
+    if !varies(&value) {
+        return Ok(value);
+    }
+    Ok(subqueries.alias_volatile(ids, value))
 }
 
 /// Lets a subquery that assigns no user variables treat them as constants of one run, so that they can be
