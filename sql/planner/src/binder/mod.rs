@@ -119,7 +119,8 @@ fn plan_statement(
         if ctx.settings.safe_updates && reader.is_some_and(PhysicalPlan::has_full_scan) {
             return Err(Error::UpdateWithoutKey);
         }
-        if let (Some(limit), PlanBody::Query(query)) = (ctx.settings.join_rows_max, &plan.body)
+        if let Some(limit) = ctx.settings.join_rows_max
+            && let PlanBody::Query(query) = &plan.body
             && !is_explained
             && largest_estimate(query) > limit as f64
         {
@@ -448,8 +449,9 @@ fn bind_statement(
                 Some(_) => u64::MAX,
                 None => binder.ctx.settings.select_limit_rows,
             };
-            let limit = (rows_max != u64::MAX && query.limit.is_none()).then(|| Expr::int(rows_max as i64));
-            let limit = LimitClause { count: limit, ..LimitClause::default() };
+            let is_limited = rows_max != u64::MAX && query.limit.is_none();
+            let count = is_limited.then(|| Expr::int(rows_max as i64));
+            let limit = LimitClause { count, ..LimitClause::default() };
             if query::counts_found_rows(&query.body) {
                 let limit =
                     if query.limit.is_some() { binder.bind_limit(query.limit.as_ref())? } else { limit };

@@ -406,10 +406,13 @@ fn equi_join_pair(condition: &Expr, left: &Schema, right: &Schema) -> Option<(Co
     let [a, b] = condition.args() else { return None };
     let a = a.columns();
     let b = b.columns();
-    let ([a], [b]) = (a.as_slice(), b.as_slice()) else { return None };
-    match () {
-        () if left.contains(*a) && right.contains(*b) => Some((*a, *b)),
-        () if left.contains(*b) && right.contains(*a) => Some((*b, *a)),
-        () => None,
+    let [a] = a[..] else { return None };
+    let [b] = b[..] else { return None };
+    if left.contains(a) && right.contains(b) {
+        Some((a, b))
+    } else if left.contains(b) && right.contains(a) {
+        Some((b, a))
+    } else {
+        None
     }
 }

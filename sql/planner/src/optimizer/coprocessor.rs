@@ -78,7 +78,8 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
         PhysicalNode::Sort { input, keys, limit } => push_sort(push_child(input), keys, limit, make_plan),
         PhysicalNode::Limit { input, limit } => push_limit(push_child(input), limit, make_plan),
         PhysicalNode::HashJoin(mut join) => {
-            (join.left, join.right) = (push_child(join.left), push_child(join.right));
+            join.left = push_child(join.left);
+            join.right = push_child(join.right);
             join.lookup = join.lookup.map(|lookup| {
                 let plan = Box::new(push_side(*lookup.plan, true));
                 ProbeLookup { plan, ..lookup }
@@ -86,7 +87,8 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
             make_plan(PhysicalNode::HashJoin(join))
         }
         PhysicalNode::LoopJoin(mut join) => {
-            (join.left, join.right) = (push_child(join.left), push_child(join.right));
+            join.left = push_child(join.left);
+            join.right = push_child(join.right);
             make_plan(PhysicalNode::LoopJoin(join))
         }
         PhysicalNode::IndexJoin(mut join) => {
@@ -95,7 +97,8 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
             make_plan(PhysicalNode::IndexJoin(join))
         }
         PhysicalNode::Apply(mut apply) => {
-            (apply.outer, apply.inner) = (push_child(apply.outer), push_child(apply.inner));
+            apply.outer = push_child(apply.outer);
+            apply.inner = push_child(apply.inner);
             make_plan(PhysicalNode::Apply(apply))
         }
         PhysicalNode::Window(mut window) => {

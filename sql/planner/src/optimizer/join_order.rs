@@ -278,11 +278,14 @@ impl NodeSet {
     /// Returns the (left, right) order in which two sets can be joined, if they can: either both are
     /// self-contained, or one is a single node that depends on the other.
     fn join_sides(self, other: NodeSet) -> Option<(Mask, Mask)> {
-        match () {
-            () if other.depends_on(self) => Some((self.mask, other.mask)),
-            () if self.depends_on(other) => Some((other.mask, self.mask)),
-            () if self.is_self_contained() && other.is_self_contained() => Some((self.mask, other.mask)),
-            () => None,
+        if other.depends_on(self) {
+            Some((self.mask, other.mask))
+        } else if self.depends_on(other) {
+            Some((other.mask, self.mask))
+        } else if self.is_self_contained() && other.is_self_contained() {
+            Some((self.mask, other.mask))
+        } else {
+            None
         }
     }
 }
@@ -314,15 +317,13 @@ impl<'g> Search<'g> {
         }
         let joining = graph.conditions.iter().filter(|(_, mask)| mask.count_ones() > 1);
         let conditions = joining.map(|(condition, mask)| {
-            let equal = condition.function_name() == Some("=");
-            (
-                *mask,
-                if equal {
-                    equality_selectivity(graph, *mask)
-                } else {
-                    cardinality::OTHER_CONDITION_SELECTIVITY
-                },
-            )
+            let is_equality = condition.function_name() == Some("=");
+            let selectivity = if is_equality {
+                equality_selectivity(graph, *mask)
+            } else {
+                cardinality::OTHER_CONDITION_SELECTIVITY
+            };
+            (*mask, selectivity)
         });
         let dependent = graph.nodes.iter().enumerate().filter(|(_, node)| node.kind != JoinKind::Inner);
         let dependent =
@@ -363,35 +364,37 @@ impl<'g> Search<'g> {
         let count = self.graph.nodes.len();
         let all_nodes = all_nodes(self.graph);
         let mut trees = if count <= EXACT_MAX { self.exact(all_nodes) } else { self.greedy() };
-        let (Some(demand), Some(best)) = (demand, trees.get(&all_nodes)) else { return trees };
+        let Some(demand) = demand else { return trees };
+        let Some(best) = trees.get(&all_nodes) else { return trees };
         let mut best_cost = best.cost + if demand.order.is_empty() { 0.0 } else { best.rows * SORT_COST };
         let graph = self.graph;
         let rows = best.rows;
-        let drivers =
-            graph.nodes.iter().zip(self.costs.clone()).enumerate().filter_map(|(index, (node, whole))| {
-                let read = rows_read_for(demand.rows, node.rows, rows);
-                if node.kind != JoinKind::Inner || read >= node.rows {
-                    return None;
+        let as_driver = |(index, (node, full_cost)): (usize, (&JoinNode, f64))| {
+            let read = rows_read_for(demand.rows, node.rows, rows);
+            if node.kind != JoinKind::Inner || read >= node.rows {
+                return None;
+            }
+            let driver_demand = Demand { order: demand.order.clone(), rows: read };
+            let (cost, method) = match streamed_cost(&node.plan, &driver_demand) {
+                Some(cost) => (cost, Method::Any),
+                None if !demand.order.is_empty() && is_ordered_by(&demand.order, node.plan.schema()) => {
+                    let sort_cost = node.rows * node.rows.log2() * COMPARISON_COST;
+                    (full_cost + sort_cost, Method::Sort)
                 }
-                let (cost, method) =
-                    match streamed_cost(&node.plan, &Demand { order: demand.order.clone(), rows: read }) {
-                        Some(cost) => (cost, Method::Any),
-                        None if !demand.order.is_empty()
-                            && is_ordered_by(&demand.order, node.plan.schema()) =>
-                        {
-                            (whole + node.rows * node.rows.log2() * COMPARISON_COST, Method::Sort)
-                        }
-                        None => return None,
-                    };
-                Some((index, JoinTree { rows: node.rows, cost, sides: None, method }, read / node.rows))
-            });
+                None => return None,
+            };
+            let fraction_read = read / node.rows;
+            Some((index, JoinTree { rows: node.rows, cost, sides: None, method }, fraction_read))
+        };
+        let drivers = graph.nodes.iter().zip(self.costs.clone()).enumerate().filter_map(as_driver);
         let mut best_steps = Vec::new();
         for (driver, first, fraction) in drivers.take(1 + PIPELINE_PAIRS_MAX / count.pow(2)) {
             if let Some(mut steps) = self.pipeline(driver, first.cost, fraction)
                 && let Some(cost) = steps.last().map(|(_, tree)| tree.cost).filter(|cost| *cost < best_cost)
             {
                 steps.push((1 << driver, first));
-                (best_cost, best_steps) = (cost, steps);
+                best_cost = cost;
+                best_steps = steps;
             }
         }
         trees.extend(best_steps);
@@ -430,7 +433,10 @@ impl<'g> Search<'g> {
                 }
             }
             let tree = best?;
-            (joined, rows, cost) = (joined | tree.sides?.1, tree.rows, tree.cost);
+            let (_, added) = tree.sides?;
+            joined |= added;
+            rows = tree.rows;
+            cost = tree.cost;
             steps.push((joined, tree));
         }
         Some(steps)
@@ -473,7 +479,8 @@ impl<'g> Search<'g> {
                     if left.mask & lowest.mask != 0
                         && (products || left.neighbors & right.mask != 0)
                         && let Some(sides) = left.join_sides(right)
-                        && let (Some(l), Some(r)) = (&trees[sides.0 as usize], &trees[sides.1 as usize])
+                        && let Some(l) = &trees[sides.0 as usize]
+                        && let Some(r) = &trees[sides.1 as usize]
                     {
                         let tree = self.join(sides, (l, r), rows);
                         if trees[mask as usize].as_ref().is_none_or(|best| tree.cost < best.cost) {
@@ -558,7 +565,9 @@ impl<'g> Search<'g> {
                 && let Some(each) = self.apply_cost(from, into, outer.rows)
                 && outer.cost + outer.rows * each < cost
             {
-                (cost, sides, method) = (outer.cost + outer.rows * each, (from, into), Method::Apply);
+                cost = outer.cost + outer.rows * each;
+                sides = (from, into);
+                method = Method::Apply;
             }
         }
         JoinTree { rows, cost: cost + rows, sides: Some(sides), method }
@@ -644,10 +653,8 @@ impl<'g> Search<'g> {
         }
         let is_complex = index_join::base_scan(plan).is_none() && conditions.iter().any(is_equality);
         let demand = needs_first_match(*kind).then_some(Demand::ANY_ROW);
-        Some((
-            run_cost(&probe, demand.as_ref()),
-            if is_complex { COMPLEX_APPLY_RUNS_MAX } else { f64::INFINITY },
-        ))
+        let runs_max = if is_complex { COMPLEX_APPLY_RUNS_MAX } else { f64::INFINITY };
+        Some((run_cost(&probe, demand.as_ref()), runs_max))
     }
 
     /// Estimates the row count of the join of a set, which is independent of the join order.

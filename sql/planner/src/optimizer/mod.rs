@@ -96,7 +96,10 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         LogicalStatement::Insert(plan) => PlanBody::Insert(optimizer.insert(plan)?),
         LogicalStatement::Update(UpdatePlan { reader, targets, assignments, checks, ignore }) => {
             let mut reader = optimizer.query(reader)?;
-            let depends_on_order = |assignment: &Assignment| matches!(&assignment.value, InsertValue::Expr(expr) if expr.depends_on_row_order());
+            let depends_on_order = |assignment: &Assignment| match &assignment.value {
+                InsertValue::Expr(expr) => expr.depends_on_row_order(),
+                InsertValue::Default => false,
+            };
             if assignments.iter().any(depends_on_order) {
                 coprocessor::keep_scan_order(&mut reader);
             }
@@ -226,11 +229,18 @@ impl Optimizer<'_> {
     }
 
     fn insert(&mut self, plan: InsertPlan<LogicalPlan>) -> Result<InsertPlan> {
-        let InsertPlan { db, table, columns, source, defaults, on_duplicate, .. } = plan;
-        let ignore = plan.ignore;
-        let replace = plan.replace;
-        let partitions = plan.partitions;
-        let view = plan.view;
+        let InsertPlan {
+            db,
+            table,
+            columns,
+            source,
+            defaults,
+            on_duplicate,
+            ignore,
+            replace,
+            partitions,
+            view,
+        } = plan;
         let view = view.map(|view| view.map_plans(&mut |plan| self.query(plan))).transpose()?;
         let width = 2 * table.columns.len();
         let (source, on_duplicate) = match source {

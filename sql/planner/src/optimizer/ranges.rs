@@ -514,7 +514,8 @@ fn negate(op: RangeOp) -> Option<RangeOp> {
 /// `allows_inexact` is set, a lookup may also find rows that fail the equality: the key may hold only a prefix,
 /// or the column may be converted to another type, as when a number or an ENUM is compared with a string.
 pub fn lookup_value<'e>(condition: &'e Expr, column: &KeyColumn, allows_inexact: bool) -> Option<&'e Expr> {
-    let (id, Expr::Call(call)) = (column.id?, condition) else { return None };
+    let id = column.id?;
+    let Expr::Call(call) = condition else { return None };
     let ("=", [left, right]) = (call.func.name, call.args.as_slice()) else { return None };
     let is_key_and_value = |(operand, value): &(&Expr, &Expr)| {
         let is_exact = matches!(operand, Expr::Column { .. }) && !column.prefix;

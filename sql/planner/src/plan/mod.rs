@@ -114,7 +114,10 @@ impl PlanProperties {
             SideEffect::None => {}
             SideEffect::Assigns => self.assigns_variables = true,
             SideEffect::Blocks => self.may_block = true,
-            SideEffect::Locks => (self.may_block, self.takes_named_locks) = (true, true),
+            SideEffect::Locks => {
+                self.may_block = true;
+                self.takes_named_locks = true;
+            }
         }
     }
 

@@ -24,7 +24,9 @@ pub(in crate::binder) fn bind_delete(
     binder.uses.set_target_privileges(privileges);
     let mut source = bind_source(binder, &delete.from, &delete.hints, delete.where_.as_ref())?;
     let mut targets = Vec::new();
-    if let ([], [ast::TableRef::Table(factor)]) = (&delete.targets[..], &delete.from[..]) {
+    if delete.targets.is_empty()
+        && let [ast::TableRef::Table(factor)] = &delete.from[..]
+    {
         let table = factor.alias.clone().unwrap_or_else(|| factor.name.name.clone());
         let target = binder.view_targets.delete_target(
             binder.ctx,
@@ -47,7 +49,9 @@ pub(in crate::binder) fn bind_delete(
         }
         targets.push(target);
     }
-    if let (Some(_), [target]) = (&delete.limit, &targets[..]) {
+    if delete.limit.is_some()
+        && let [target] = &targets[..]
+    {
         binder.view_targets.check_view_key(binder.ctx, &source, *target, "DELETE")?;
     }
     let required = privileges.iter().copied().fold(Privileges::NONE, Privileges::or);

@@ -53,7 +53,9 @@ pub(in crate::binder) fn bind_insert(
             if plan.schema().len() != columns.len() + extra_columns.len() {
                 return Err(Error::WrongValueCountOnRow { row: 1 });
             }
-            columns.iter().try_for_each(|offset| reject_generated_value(&target.table, *offset))?;
+            for offset in &columns {
+                reject_generated_value(&target.table, *offset)?;
+            }
             let types = columns.iter().map(|offset| &target.table.columns[*offset].ty);
             binder.params.deriver().assign_selected(query, types);
             InsertSource::Query(Box::new(plan))
@@ -264,7 +266,9 @@ pub(super) fn require_on_target(
     privilege: Privileges,
 ) {
     let mut is_listed = vec![false; target.table.columns.len()];
-    offsets.for_each(|offset| is_listed[offset] = true);
+    for offset in offsets {
+        is_listed[offset] = true;
+    }
     for column in target.columns.iter().filter(|column| is_listed[column.offset]) {
         let offset = named_offset(uses, target, column);
         uses.require_column(ColumnRef { reference: target.reference, offset }, privilege);

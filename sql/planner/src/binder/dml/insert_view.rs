@@ -56,13 +56,11 @@ pub(super) fn bind_insert_view(
     let mut columns: Vec<(usize, TargetColumn)> = Vec::with_capacity(scope.columns.len());
     for ScopeColumn { column, .. } in &scope.columns {
         let base = binder.view_targets.assigned_column(column.id);
-        let owner = find_source_column(&scans, base).ok_or_else(not_insertable)?;
-        if columns.iter().any(|(scan, other)| (*scan, other.offset) == owner) {
+        let (owner, offset) = find_source_column(&scans, base).ok_or_else(not_insertable)?;
+        if columns.iter().any(|(scan, other)| *scan == owner && other.offset == offset) {
             return Err(not_insertable());
         }
-        let name = column.name.clone();
-        let offset = owner.1;
-        columns.push((owner.0, TargetColumn { name, offset, in_default_list: true }));
+        columns.push((owner, TargetColumn { name: column.name.clone(), offset, in_default_list: true }));
     }
     let mut target_scans: Vec<usize> =
         columns.iter().filter(|(_, column)| is_listed(&column.name)).map(|(scan, _)| *scan).collect();

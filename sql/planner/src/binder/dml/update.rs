@@ -35,13 +35,12 @@ pub(in crate::binder) fn bind_update(
     update: &ast::Update,
 ) -> Result<UpdatePlan<LogicalPlan>> {
     if !matches!(update.from.as_slice(), [ast::TableRef::Table(_)]) {
-        let clause = match (update.order_by.is_empty(), &update.limit) {
-            (false, _) => Some("ORDER BY"),
-            (true, Some(_)) => Some("LIMIT"),
-            (true, None) => None,
-        };
-        if let Some(clause) = clause {
-            return Err(Error::WrongUsage { left: "UPDATE".into(), right: clause.into() });
+        let wrong_usage = |clause: &str| Error::WrongUsage { left: "UPDATE".into(), right: clause.into() };
+        if !update.order_by.is_empty() {
+            return Err(wrong_usage("ORDER BY"));
+        }
+        if update.limit.is_some() {
+            return Err(wrong_usage("LIMIT"));
         }
     }
     if let Some(with) = &update.with {
@@ -76,10 +75,13 @@ pub(in crate::binder) fn bind_update(
         let assigned = binder.view_targets.assigned_column(column.id);
         let (scan, offset) = find_source_column(&source.scans, assigned)
             .ok_or_else(|| binder.view_targets.not_updatable(column))?;
-        let target = targets.iter().position(|existing| *existing == scan).unwrap_or_else(|| {
-            targets.push(scan);
-            targets.len() - 1
-        });
+        let target = match targets.iter().position(|existing| *existing == scan) {
+            Some(target) => target,
+            None => {
+                targets.push(scan);
+                targets.len() - 1
+            }
+        };
         let info = &source.scans[scan];
         binder.uses.record_write(info.reference, required);
         if !matches!(assignment.value, ast::Expr::Default(None)) {
@@ -104,7 +106,9 @@ pub(in crate::binder) fn bind_update(
     }
     check_updated_twice(&source.scans, &targets, &assignments)?;
     let checks = binder.view_targets.view_checks(&mut binder.ids, &source.scans, &targets)?;
-    if let (Some(_), [target]) = (&update.limit, &targets[..]) {
+    if update.limit.is_some()
+        && let [target] = &targets[..]
+    {
         binder.view_targets.check_view_key(binder.ctx, &source, *target, "UPDATE")?;
     }
     for apply in std::mem::take(&mut names.applies) {

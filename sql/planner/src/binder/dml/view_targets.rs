@@ -181,8 +181,9 @@ impl ViewTargets {
         let mut is_selected = vec![false; table.columns.len()];
         for ScopeColumn { column, .. } in &source.chain.scope.columns {
             let base = find_source_column(&source.scans, self.assigned_column(column.id));
-            if let Some(flag) =
-                base.filter(|base| base.0 == target).and_then(|base| is_selected.get_mut(base.1))
+            if let Some((scan, offset)) = base
+                && scan == target
+                && let Some(flag) = is_selected.get_mut(offset)
             {
                 *flag = true;
             }

@@ -183,10 +183,14 @@ impl<'a> GenericStatement<'a> {
             let is_row = self.rows.as_ref().is_some_and(|rows| rows.argument == argument);
             let is_free = recorder.is_substituted[argument] && !recorder.is_embedded[argument];
             let is_renamed = recorder.titles.iter().any(|title| title.arguments.contains(&argument));
-            *is_pinned &= (self.is_in_title[argument] && !is_renamed) || !(is_row || is_free);
+            let is_in_fixed_title = self.is_in_title[argument] && !is_renamed;
+            let may_differ = is_row || is_free;
+            *is_pinned &= is_in_fixed_title || !may_differ;
         }
-        let reads_variables = recorder.steps.iter().any(|step| {
-            matches!(step, Step::Site(site) if site.template.any(&mut |part| matches!(part, ast::Expr::UserVar(_))))
+        let is_variable = |part: &ast::Expr| matches!(part, ast::Expr::UserVar(_));
+        let reads_variables = recorder.steps.iter().any(|step| match step {
+            Step::Site(site) => site.template.any(&mut |part| is_variable(part)),
+            Step::Limit(_) | Step::Equal(_) => false,
         });
         let recording = Recording {
             substitution: Substitution {

@@ -84,9 +84,9 @@ impl RecorderState<'_> {
             Step::Limit(number) => &number.template,
             Step::Equal(_) => return self.steps.push(step),
         };
-        positions(template)
-            .iter()
-            .for_each(|position| self.is_substituted[usize::from(position.argument)] = true);
+        for position in positions(template) {
+            self.is_substituted[usize::from(position.argument)] = true;
+        }
         self.steps.push(step);
     }
 }
@@ -109,7 +109,9 @@ impl<'a> Recorder<'a> {
 
     /// Records that a literal becomes part of the plan.
     pub fn pin(&mut self, position: Option<LiteralPosition>) {
-        if let (Some(recorder), Some(position)) = (&mut self.state, position) {
+        if let Some(recorder) = &mut self.state
+            && let Some(position) = position
+        {
             recorder.is_embedded[usize::from(position.argument)] = true;
         }
     }
@@ -271,7 +273,8 @@ impl<'a> Recorder<'a> {
     /// Returns whether two expressions are parameters with equal values. If so, the plan is restricted to the
     /// executions in which they are.
     pub fn assume_equal(&mut self, ctx: BindContext<'_>, a: &Expr, b: &Expr) -> bool {
-        let (Expr::Param { index: a, .. }, Expr::Param { index: b, .. }) = (a, b) else { return false };
+        let Expr::Param { index: a, .. } = a else { return false };
+        let Expr::Param { index: b, .. } = b else { return false };
         let eval = ctx.eval;
         let slots = [*a, *b];
         let Some(params) = eval.params.get(..ctx.param_types.len()) else { return false };
@@ -297,7 +300,8 @@ pub(in crate::binder) fn bind_site(
     if !binder.recorder.records_sites(&binder.views) {
         return Ok(None);
     }
-    if let (Some(recorder), Some(literal)) = (&binder.recorder.state, position(expr))
+    if let Some(recorder) = &binder.recorder.state
+        && let Some(literal) = position(expr)
         && recorder.inserted.contains(&usize::from(literal.argument))
     {
         // The column's type matters only for parameter markers.
@@ -367,7 +371,9 @@ pub(in crate::binder) fn bind_site(
             let mut site_binder = Binder::new(binder.ctx, 0);
             site_binder.params.set_site_operands(&site.operands);
             let bound = site_binder.bind_expr(&site_template(expr, None), names)?;
-            positions(&site.template).into_iter().for_each(|position| binder.recorder.pin(Some(position)));
+            for position in positions(&site.template) {
+                binder.recorder.pin(Some(position));
+            }
             Ok(Some(bound))
         }
     }
@@ -387,7 +393,9 @@ pub(in crate::binder) fn bind_limit_number(
         return binder.bind_expr(number, &mut ExprScope::new(&chain, Clause::Values));
     };
     let literal = bind_literal(binder.builder(), binder.mode, &ast::Literal::Int(value))?;
-    if let (Some(variables), ast::Expr::Param(index)) = (binder.params.limit_variables_mut(), number) {
+    if let Some(variables) = binder.params.limit_variables_mut()
+        && let ast::Expr::Param(index) = number
+    {
         // A count stays a literal, because this plan is not compared with one that knows it.
         let may_be_slot = is_offset && matches!(eval.params.get(*index), Some(Datum::Int(_)));
         let range = limit_slot_range(value, is_offset).filter(|_| may_be_slot);

@@ -90,7 +90,9 @@ impl Site {
         values: &mut Vec<Datum>,
     ) -> Option<BoundSite> {
         let mut expr = text.instantiate(&self.template, 0)?;
-        if let (true, ast::Expr::InList { list, .. }) = (self.pads_rows, &mut expr) {
+        if self.pads_rows
+            && let ast::Expr::InList { list, .. } = &mut expr
+        {
             list.resize(list_capacity(list.len()), list.last()?.clone());
         }
         let mut binder = Binder::new(ctx, 0);
@@ -108,7 +110,9 @@ impl Site {
         if self.assigned.is_some() {
             let exact_type = self.keeps_length.then(|| expr.field_type().clone());
             slots.replace(&mut expr, false)?;
-            if let (Expr::Param { field_type, .. }, Some(exact_type)) = (&mut expr, exact_type) {
+            if let Expr::Param { field_type, .. } = &mut expr
+                && let Some(exact_type) = exact_type
+            {
                 *field_type = exact_type;
             }
         } else {

@@ -33,6 +33,15 @@ pub(super) struct BoundClauses {
     pub rollup: bool,
 }
 
+/// The parts of a query block that are evaluated after grouping, and so must read the Aggregate node's output.
+struct ClausesAboveGrouping<'c> {
+    windows: &'c mut Windows,
+    items: &'c mut [BoundItem],
+    having: &'c mut [Expr],
+    order: &'c mut [SortKey],
+    applies: &'c mut [PendingApply],
+}
+
 /// Builds the operators of a query block from its bound clauses. It binds no syntax, so it does not recurse into
 /// the binder.
 pub(super) struct BlockPlanner<'b> {
@@ -84,30 +93,29 @@ impl<'b> BlockPlanner<'b> {
             }
             let groupings = aggregates.groupings.clone();
             let keys = group.clone();
-            plan = self.aggregate(
-                plan,
-                group,
-                aggregates,
-                &mut windows,
-                &mut items,
-                &mut having,
-                &mut order,
-                &mut applies,
-            )?;
+            let above = ClausesAboveGrouping {
+                windows: &mut windows,
+                items: &mut items,
+                having: &mut having,
+                order: &mut order,
+                applies: &mut applies,
+            };
+            plan = self.aggregate(plan, group, aggregates, above)?;
             // A super-aggregate row, or the row for an empty input, has NULL in place of the input columns.
             if rollup || keys.is_empty() {
                 let is_input = |id: usize| plan.schema().contains(id) && !results.contains(&id);
                 items.iter_mut().for_each(|item| make_nullable(&mut item.expr, &is_input));
             }
             let mut flags = Vec::new();
-            if let (true, LogicalPlan::Aggregate(aggregate)) = (rollup, &plan) {
-                let (rolled, flag_exprs, keys) =
+            if rollup && let LogicalPlan::Aggregate(aggregate) = &plan {
+                let (rolled, flag_exprs, rollup_order) =
                     roll_up(self.ids, self.facts, aggregate.clone(), keys.len())?;
-                (plan, flags) = (rolled, flag_exprs);
+                plan = rolled;
+                flags = flag_exprs;
                 if !windows.used.is_empty() {
-                    plan = LogicalPlan::Sort { input: Box::new(plan), keys };
+                    plan = LogicalPlan::Sort { input: Box::new(plan), keys: rollup_order };
                 } else if order.is_empty() && !distinct {
-                    order = keys;
+                    order = rollup_order;
                 }
             }
             for call in &groupings {
@@ -239,18 +247,14 @@ impl<'b> BlockPlanner<'b> {
 
     /// Adds the Aggregate node, rewrites the clauses above it to use its output, and enforces
     /// ONLY_FULL_GROUP_BY.
-    #[allow(clippy::too_many_arguments)]
     fn aggregate(
         &mut self,
         plan: LogicalPlan,
         group: Vec<Expr>,
         aggregates: Aggregates,
-        windows: &mut Windows,
-        items: &mut [BoundItem],
-        having: &mut [Expr],
-        order: &mut [SortKey],
-        applies: &mut [PendingApply],
+        above: ClausesAboveGrouping<'_>,
     ) -> Result<LogicalPlan> {
+        let ClausesAboveGrouping { windows, items, having, order, applies } = above;
         let mut outputs = Vec::with_capacity(group.len());
         for expr in &group {
             outputs.push(match expr {
@@ -282,9 +286,8 @@ impl<'b> BlockPlanner<'b> {
                     outputs.iter().any(|c| c.id == id) || calls.iter().any(|call| call.output.id == id);
                 let Some(position) = input.position(id).filter(|_| !is_output) else { continue };
                 let column = &input.columns[position];
-                if determined.as_ref().is_some_and(|ids| !ids.contains(&id))
-                    && !aggregates.any_value.contains(&id)
-                {
+                let varies_in_group = determined.as_ref().is_some_and(|ids| !ids.contains(&id));
+                if varies_in_group && !aggregates.any_value.contains(&id) {
                     // Report the column under its name in the FROM clause.
                     let named = aggregates.scope.columns.iter().find(|named| named.column.id == id);
                     let column = named.map_or(column, |named| &named.column);
@@ -297,24 +300,24 @@ impl<'b> BlockPlanner<'b> {
         };
         for (i, item) in items.iter().enumerate() {
             add_first_row_calls(&item.expr, i + 1, "SELECT list")?;
-            windows
-                .args_used_by(&item.expr)
-                .into_iter()
-                .try_for_each(|expr| add_first_row_calls(expr, i + 1, "SELECT list"))?;
+            for argument in windows.args_used_by(&item.expr) {
+                add_first_row_calls(argument, i + 1, "SELECT list")?;
+            }
         }
         for (i, expr) in having.iter().enumerate() {
             add_first_row_calls(expr, i + 1, "HAVING clause")?;
         }
         for (i, key) in order.iter().enumerate() {
             add_first_row_calls(&key.expr, i + 1, "ORDER BY clause")?;
-            windows
-                .args_used_by(&key.expr)
-                .into_iter()
-                .try_for_each(|expr| add_first_row_calls(expr, i + 1, "ORDER BY clause"))?;
+            for argument in windows.args_used_by(&key.expr) {
+                add_first_row_calls(argument, i + 1, "ORDER BY clause")?;
+            }
         }
         for window in &windows.used {
             let clause = format!("PARTITION BY or ORDER BY clause of window '{}'", window.name);
-            window.keys().enumerate().try_for_each(|(i, key)| add_first_row_calls(key, i + 1, &clause))?;
+            for (i, key) in window.keys().enumerate() {
+                add_first_row_calls(key, i + 1, &clause)?;
+            }
         }
         for apply in &*applies {
             let reads = |expr: &Expr| expr.columns().contains(&apply.output.id);

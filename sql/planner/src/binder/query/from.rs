@@ -86,12 +86,8 @@ impl Binder<'_> {
                 }
                 self.facts.describe_derived(&plan, query);
                 self.recorder.pin_titles(&self.views);
-                derived(
-                    self.ctx.schema.name_case(),
-                    self.materialize_if_volatile(plan, alias, outer.is_some()),
-                    alias,
-                    columns,
-                )
+                let plan = self.materialize_if_volatile(plan, alias, outer.is_some());
+                derived(self.ctx.schema.name_case(), plan, alias, columns)
             }
             ast::TableRef::JsonTable(table) => {
                 let lateral_scope = Rc::new(ScopeChain::new(left_scope.clone(), outer.cloned()));
@@ -107,7 +103,8 @@ impl Binder<'_> {
     /// if it assigns user variables, or if it is volatile and part of a subquery.
     fn materialize_if_volatile(&mut self, plan: LogicalPlan, alias: &str, in_subquery: bool) -> LogicalPlan {
         let assigns = self.variables.has_assignments() && any_expr(&plan, &Expr::may_assign);
-        if !(assigns || (in_subquery && is_volatile_when_merged(&plan))) || !free_columns(&plan).is_empty() {
+        let must_run_once = assigns || (in_subquery && is_volatile_when_merged(&plan));
+        if !must_run_once || !free_columns(&plan).is_empty() {
             return plan;
         }
         // MySQL computes a table of one row before all others, which `(SELECT @n := 0) init` relies on.
@@ -184,17 +181,18 @@ impl Binder<'_> {
         self.facts.record_searchable_columns(&scan);
         scan.hints = index_hints(factor, &table)?;
         let mut scope = Scope::new(self.ctx.schema.name_case());
-        let scope_columns = scan.schema.columns.iter().zip(&scan.offsets).filter_map(|(column, offset)| {
+        // Each column that a name can refer to, with its offset and whether `*` includes it.
+        let nameable = scan.schema.columns.iter().zip(&scan.offsets).filter_map(|(column, offset)| {
             let info = table.columns.get(*offset).filter(|info| info.state.is_public())?;
-            (factor.exposes_keys || !info.hidden)
-                .then_some((*offset, (column, !info.invisible && !info.hidden)))
+            let is_visible = !info.invisible && !info.hidden;
+            (factor.exposes_keys || !info.hidden).then_some((*offset, column, is_visible))
         });
-        let columns = scope_columns.clone().map(|(_, (column, visible))| (column.clone(), visible));
+        let columns = nameable.clone().map(|(_, column, is_visible)| (column.clone(), is_visible));
         let row_key = scan.schema.columns.last().filter(|_| exposes_row_key).map(|key| {
             (OutputColumn { name: ast::TableFactor::ROW_KEY_COLUMN.to_owned(), ..key.clone() }, false)
         });
         scope.add_table(&db, alias, columns.chain(row_key))?;
-        self.uses.track(&mut scope, scan.reference, scope_columns.map(|(offset, _)| offset));
+        self.uses.track(&mut scope, scan.reference, nameable.map(|(offset, ..)| offset));
         Ok(BoundFrom { plan: LogicalPlan::Scan(scan), scope })
     }
 

@@ -182,9 +182,11 @@ impl Binder<'_> {
         let plans: Vec<&LogicalPlan> =
             std::iter::once(&first).chain(rest.iter().map(|(_, plan)| plan)).collect();
         let types = common_types(self.ctx.eval, &plans)?;
-        rest.into_iter().try_fold(first, |left, (all, right)| {
-            build_union(&mut self.ids, &mut self.facts, all, left, right, &types)
-        })
+        let mut union = first;
+        for (all, operand) in rest {
+            union = build_union(&mut self.ids, &mut self.facts, all, union, operand, &types)?;
+        }
+        Ok(union)
     }
 
     /// Binds an operand of UNION, whose order matters only under a LIMIT.

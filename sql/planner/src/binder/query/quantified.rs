@@ -143,7 +143,7 @@ impl SubqueryPlanner<'_> {
         if left.len() > 1 && !by_equality {
             return Err(Error::OperandColumns { columns: 1 });
         }
-        if let ([left], [_]) = (left.as_slice(), right.as_slice())
+        if let [left] = left.as_slice()
             && is_single_row(&plan)
         {
             let value = self.subquery_value(plan, SubqueryKind::Scalar, names);
@@ -223,11 +223,9 @@ impl SubqueryPlanner<'_> {
             _ => &["min", "max"],
         };
         // Geometries have no order, but those that are equal have the same bytes.
-        let right = &if right.field_type().is_geometry() && functions.len() == 2 {
-            self.builder.call("binary", vec![right.clone()])?
-        } else {
-            right.clone()
-        };
+        let compares_bytes = right.field_type().is_geometry() && functions.len() == 2;
+        let right =
+            if compares_bytes { self.builder.call("binary", vec![right.clone()])? } else { right.clone() };
         let mut outcome: Option<Expr> = None;
         let mut min_or_max = Expr::null();
         for name in functions {

@@ -176,7 +176,6 @@ impl Binder<'_> {
             return Err(Error::InvalidGroupFunction);
         }
         aggregates.is_grouped = grouped || !aggregates.calls.is_empty();
-        aggregates.has_group_by = grouped;
         aggregates.scope = Rc::clone(&chain.scope);
         Ok(BoundClauses { items, group, having, order, aggregates, applies, rollup: select.with_rollup })
     }
@@ -202,10 +201,9 @@ impl Binder<'_> {
                     return Err(Error::NoTablesUsed);
                 }
                 let expanded = scope.columns.iter().filter(|c| c.visible && !c.coalesced);
-                expanded
-                    .clone()
-                    .flat_map(|c| &c.source)
-                    .for_each(|source| self.uses.read_by_wildcard(source));
+                for source in expanded.clone().flat_map(|c| &c.source) {
+                    self.uses.read_by_wildcard(source);
+                }
                 self.resolved_names.record_wildcard(item, expanded.clone().map(|c| &c.column));
                 items.extend(expanded.map(|c| column_item(&c.column)));
             }
@@ -219,10 +217,9 @@ impl Binder<'_> {
                 });
                 let mut table_columns: Vec<_> = table_columns.collect();
                 table_columns.sort_by_key(|c| c.position);
-                table_columns
-                    .iter()
-                    .flat_map(|c| &c.source)
-                    .for_each(|source| self.uses.read_by_wildcard(source));
+                for source in table_columns.iter().flat_map(|c| &c.source) {
+                    self.uses.read_by_wildcard(source);
+                }
                 self.resolved_names.record_wildcard(item, table_columns.iter().map(|c| &c.column));
                 items.extend(table_columns.into_iter().map(|c| column_item(&c.column)));
             }
@@ -232,7 +229,10 @@ impl Binder<'_> {
                 } else {
                     None
                 };
-                let mut bound = site.map_or_else(|| self.bind_expr(expr, names), Ok)?;
+                let mut bound = match site {
+                    Some(slot) => slot,
+                    None => self.bind_expr(expr, names)?,
+                };
                 if bound.runs_subquery() && items.iter().any(|item| item.expr == bound) {
                     bound = self.routines.with_separate_calls(&mut self.ids, bound);
                 }

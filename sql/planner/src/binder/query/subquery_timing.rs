@@ -38,6 +38,7 @@ use crate::plan::exprs::{
     is_volatile_by_itself, locks_rows, varies,
 };
 use crate::plan::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalSubquery};
+use crate::plan::schema::ColumnId;
 use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming};
 
 /// Row count above which a table is too large to scan once per outer row.
@@ -71,25 +72,11 @@ impl SubqueryPlanner<'_> {
         };
         let outer_columns = free_columns(&plan);
         let outer_ids: Vec<_> = outer_columns.iter().flat_map(Expr::columns).collect();
+        let is_correlated = !outer_ids.is_empty();
         let volatile = self.subqueries.has_volatile_alias(&outer_columns)
-            || (is_volatile(&plan) && self.runs_each_time(&plan, kind, !outer_ids.is_empty(), names));
-        let on_demand = match () {
-            () if volatile => true,
-            () if outer_ids.is_empty() && !self.routines.is_empty() && self.may_call_functions(&plan) => true,
-            // Other clauses see many more rows than the result has, and gain from pushdown and index ranges.
-            () if outer_ids.is_empty() => {
-                names.in_branch
-                    && names.clause == Clause::FieldList
-                    && !names.in_aggregate
-                    && self.nesting.query_depth() <= 1
-            }
-            () if !names.has_input || outer_ids.iter().any(|id| names.assigned_columns.contains(id)) => true,
-            () => {
-                names.in_branch
-                    && !(can_become_join(&plan, kind) && (!may_raise(&plan) || reads_large_table(&plan)))
-            }
-        };
-        if !on_demand && !outer_ids.is_empty() {
+            || (is_volatile(&plan) && self.runs_each_time(&plan, kind, is_correlated, names));
+        let on_demand = volatile || self.must_run_on_demand(&plan, kind, &outer_ids, names);
+        if !on_demand && is_correlated {
             let mut output = self.ids.output("", ty);
             if output.ty.has_charset() {
                 output.coercibility = coercibility;
@@ -117,6 +104,32 @@ impl SubqueryPlanner<'_> {
             timing: SubqueryTiming::OnDemand { bindings },
         });
         subquery::call(slot, outer_values, ty, coercibility, volatile)
+    }
+
+    /// Returns whether a subquery that is not volatile must still wait until evaluation reaches it. `outer_ids` are
+    /// the outer columns that it reads.
+    fn must_run_on_demand(
+        &self,
+        plan: &LogicalPlan,
+        kind: SubqueryKind,
+        outer_ids: &[ColumnId],
+        names: &ExprScope<'_>,
+    ) -> bool {
+        if outer_ids.is_empty() {
+            if !self.routines.is_empty() && self.may_call_functions(plan) {
+                return true;
+            }
+            // Other clauses see many more rows than the result has, and gain from pushdown and index ranges.
+            let in_outermost_select_list =
+                names.clause == Clause::FieldList && !names.in_aggregate && self.nesting.query_depth() <= 1;
+            return names.in_branch && in_outermost_select_list;
+        }
+        let reads_assigned_column = outer_ids.iter().any(|id| names.assigned_columns.contains(id));
+        if !names.has_input || reads_assigned_column {
+            return true;
+        }
+        let may_run_early = || can_become_join(plan, kind) && (!may_raise(plan) || reads_large_table(plan));
+        names.in_branch && !may_run_early()
     }
 
     /// Returns whether a subquery with volatile expressions must run whenever evaluation reaches it.

@@ -199,9 +199,10 @@ pub(super) fn bind_unused_windows(
     windows: &[(ast::Ident, ast::Window)],
     names: &mut ExprScope<'_>,
 ) -> Result<()> {
-    windows
-        .iter()
-        .try_for_each(|(name, _)| bind_over(binder, &ast::Over::Name(name.clone()), names).map(|_| ()))
+    for (name, _) in windows {
+        bind_over(binder, &ast::Over::Name(name.clone()), names)?;
+    }
+    Ok(())
 }
 
 /// Adds a column that numbers each row among its duplicates.

@@ -334,7 +334,8 @@ impl JoinPlanner<'_> {
             order.steps.push((index, step.method));
             order.read += step.read;
             order.cost += step.cost;
-            (joined, rows) = (joined | 1 << index, step.rows);
+            joined |= 1 << index;
+            rows = step.rows;
         }
         if let Some(demand) = demand {
             order.cost *= (demand.rows / rows).min(1.0);
@@ -371,13 +372,13 @@ impl JoinPlanner<'_> {
             // Unlike a hash join, an Apply reads nothing if there is no outer row, and keeps their order.
             let is_small =
                 each.is_restricted() && (outer_rows <= 1.0 || (demand.is_some() && each.read <= 1.0));
-            ((is_narrower && (is_affordable || is_ordered)) || is_small).then(|| {
-                if is_narrower {
-                    probed(Method::Apply, each.read, each.rows)
-                } else {
-                    step(Method::Apply, each.read, each.rows)
-                }
-            })
+            if is_narrower && (is_affordable || is_ordered || is_small) {
+                Some(probed(Method::Apply, each.read, each.rows))
+            } else if is_small {
+                Some(step(Method::Apply, each.read, each.rows))
+            } else {
+                None
+            }
         };
         let lookup = || {
             let read = lookup_rows(kind, inner, conditions).filter(|read| *read <= 2.0 * alone.read)?;

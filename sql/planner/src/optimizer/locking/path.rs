@@ -78,9 +78,11 @@ pub fn choose(
         let mut guessed = GUESSED_TABLE_ROWS * fractions[i];
         if let Some(wanted) = wanted.filter(|_| path.ordered && !order.is_empty()) {
             estimated = estimated.min(wanted * (path.rows / matching_rows).max(1.0));
-            guessed = guessed.min(if skips_locked { 1.0 } else { wanted } * fractions[i] / least_fraction);
+            let needed = if skips_locked { 1.0 } else { wanted };
+            guessed = guessed.min(needed * fractions[i] / least_fraction);
         } else if is_bulk && !has_equality {
-            (estimated, guessed) = (scan.stats.rows, GUESSED_TABLE_ROWS);
+            estimated = scan.stats.rows;
+            guessed = GUESSED_TABLE_ROWS;
         }
         // An exclusive scan of a whole index would also have to lock each of its rows.
         let locks_twice =
@@ -198,13 +200,17 @@ fn equality_selectivity(scan: &LogicalScan, column: &KeyColumn) -> f64 {
     let name = info.name.to_lowercase();
     let has_few_values =
         matches!(column.ty.tp, MysqlType::Tiny | MysqlType::Bit | MysqlType::Enum | MysqlType::Set);
-    let selectivity = match () {
-        () if has_few_values => FLAG_SELECTIVITY,
+    let selectivity = if has_few_values {
+        FLAG_SELECTIVITY
+    } else if name.ends_with("id") {
         // Schemas rarely declare their foreign keys, but they name them alike.
-        () if name.ends_with("id") => REFERENCE_SELECTIVITY,
-        () if matches!(info.default, ColumnDefault::Value(_)) || is_state_name(&name) => STATE_SELECTIVITY,
-        () if column.ty.family() == Family::Int => REFERENCE_SELECTIVITY.midpoint(VALUE_SELECTIVITY),
-        () => VALUE_SELECTIVITY,
+        REFERENCE_SELECTIVITY
+    } else if matches!(info.default, ColumnDefault::Value(_)) || is_state_name(&name) {
+        STATE_SELECTIVITY
+    } else if column.ty.family() == Family::Int {
+        REFERENCE_SELECTIVITY.midpoint(VALUE_SELECTIVITY)
+    } else {
+        VALUE_SELECTIVITY
     };
     if column.prefix { 2.0 * selectivity } else { selectivity }
 }

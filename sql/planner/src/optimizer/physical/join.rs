@@ -256,10 +256,12 @@ fn hash_key(condition: &Expr, left: &Schema, right: &Schema) -> Option<(bool, (E
         let columns = expr.columns();
         !columns.is_empty() && columns.iter().all(|id| schema.contains(*id))
     };
-    let (l, r) = match () {
-        () if references_only(a, left) && references_only(b, right) => (a, b),
-        () if references_only(b, left) && references_only(a, right) => (b, a),
-        () => return None,
+    let (l, r) = if references_only(a, left) && references_only(b, right) {
+        (a, b)
+    } else if references_only(b, left) && references_only(a, right) {
+        (b, a)
+    } else {
+        return None;
     };
     let (l, r) = crate::optimizer::join_key::hash_keys(l.clone(), r.clone(), call.collation)?;
     Some((null_equal, (resolve_columns(&l, left).ok()?, resolve_columns(&r, right).ok()?)))

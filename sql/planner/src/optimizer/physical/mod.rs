@@ -121,7 +121,8 @@ fn plan_grouped_input<'p>(
         && let Some(order) = demand::input_order(grouping, &required.order)
         && let Some(rows) = demand::input_rows(grouping, wanted, estimates)
     {
-        (child_required.order, child_required.rows_wanted) = (order, Some(rows));
+        child_required.order = order;
+        child_required.rows_wanted = Some(rows);
     }
     let (plan, ordered) = node(input, &child_required, estimates)?;
     Ok((plan, ordered && !child_required.order.is_empty()))
@@ -493,10 +494,10 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
     let path = access_path::choose(scan, &required.order, wanted);
     // A skip scan provides no order, but the few rows of a loose index scan are cheap to sort.
     let may_skip = (!path.ordered || required.groups.is_some()) && scan.search.is_none();
-    let path = may_skip
-        .then(|| skip_scan::choose(scan, required.groups.as_ref(), !required.order.is_empty(), path.cost))
-        .flatten()
-        .unwrap_or(path);
+    let is_sorted = !required.order.is_empty();
+    let skipping =
+        if may_skip { skip_scan::choose(scan, required.groups.as_ref(), is_sorted, path.cost) } else { None };
+    let path = skipping.unwrap_or(path);
     plan_reader(scan, access, path, required)
 }
 

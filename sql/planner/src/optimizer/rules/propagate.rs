@@ -72,7 +72,8 @@ fn derive_conditions(conditions: &[Expr]) -> Vec<Expr> {
     }
     // `links` holds the column equalities, under each of their columns. `constants` holds each column's
     // equalities with constants.
-    let (mut links, mut constants): (HashMap<_, Vec<_>>, HashMap<_, Vec<_>>) = Default::default();
+    let mut links: HashMap<_, Vec<_>> = HashMap::new();
+    let mut constants: HashMap<_, Vec<_>> = HashMap::new();
     for part in &parts {
         match (part.function_name(), part.args()) {
             (Some("="), [Expr::Column { index: left, .. }, Expr::Column { index: right, .. }]) => {
@@ -116,7 +117,8 @@ fn equated_column(condition: &Expr) -> Option<ColumnId> {
 
 /// Derives `other = constant` from `column = constant` and `column = other`.
 fn substitute(constant: &Expr, link: &Expr) -> Option<Expr> {
-    let (Expr::Call(equality), Expr::Call(pair)) = (constant, link) else { return None };
+    let Expr::Call(equality) = constant else { return None };
+    let Expr::Call(pair) = link else { return None };
     if equality.func.name != "=" || pair.func.name != "=" || equality.collation != pair.collation {
         return None;
     }

@@ -110,7 +110,8 @@ fn pull_up_through_aggregate(aggregate: LogicalAggregate) -> (LogicalPlan, Vec<E
 /// value.
 pub fn groupable_key(condition: &Expr, inner: &LogicalPlan) -> Option<Expr> {
     let inner_key = hashable_key(condition, inner)?;
-    let (Expr::Call(call), ty) = (condition, inner_key.field_type()) else { return None };
+    let Expr::Call(call) = condition else { return None };
+    let ty = inner_key.field_type();
     (!ty.is_string() || ty.collation == call.collation).then(|| inner_key.clone())
 }
 

@@ -110,7 +110,8 @@ fn is_searched(ty: &FieldType) -> bool {
 
 /// Returns whether both conditions equate the same column with constants of one representation.
 fn is_alike(condition: &Expr, other: &Expr) -> bool {
-    let (Expr::Call(call), Expr::Call(other)) = (condition, other) else { return false };
+    let Expr::Call(call) = condition else { return false };
+    let Expr::Call(other) = other else { return false };
     let ([column, value], [other_column, other_value]) = (call.args.as_slice(), other.args.as_slice()) else {
         return false;
     };
