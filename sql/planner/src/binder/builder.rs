@@ -69,8 +69,8 @@ impl<'a> ExprBuilder<'a> {
             BinaryOp::Ne => self.negate_if(true, self.connect("and", compare("=")?)?),
             _ if left.len() == 1 => self.connect("and", compare(op_name(op))?),
             _ => {
-                // Lexicographic order: the first part is strictly ordered, or it is equal and the rest decides.
-                // Long rows are halved to keep the tree shallow.
+                // Lexicographic order: the first part is strictly ordered, or it is equal and the rest
+                // decides. Long rows are halved to keep the tree shallow.
                 let split = if left.len() > ROW_CHAIN_MAX { left.len() / 2 } else { 1 };
                 let mut left = left;
                 let mut right = right;

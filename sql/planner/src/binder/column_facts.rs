@@ -100,8 +100,8 @@ impl ColumnFacts {
         column
     }
 
-    /// Describes the output column of a select list item. `buffered` says that MySQL would pass the item through
-    /// a temporary table.
+    /// Describes the output column of a select list item. `buffered` says that MySQL would pass the item
+    /// through a temporary table.
     pub fn described_item(&mut self, column: OutputColumn, expr: &Expr, buffered: bool) -> OutputColumn {
         let mut column = column.derived_from([expr]);
         let is_table_column =
@@ -119,23 +119,23 @@ impl ColumnFacts {
         self.described(column, metadata)
     }
 
-    /// Describes a column as an expression from here on. MySQL does so for the keys of a ROLLUP and the results
-    /// of window functions.
+    /// Describes a column as an expression from here on. MySQL does so for the keys of a ROLLUP and the
+    /// results of window functions.
     pub fn describe_as_expression(&mut self, column: &OutputColumn) {
         let reference = column_expr(column);
         let metadata = self.metadata.describe(&reference).into_operand();
         self.metadata.record(&reference, metadata);
     }
 
-    /// Describes the columns of a derived table, view or common table expression as those of a temporary table,
-    /// unless MySQL would merge `query` into the enclosing query block.
+    /// Gives the columns of a derived table, view or common table expression the metadata of a temporary
+    /// table's columns, unless MySQL would merge `query` into the enclosing query block.
     pub fn describe_derived(&mut self, plan: &LogicalPlan, query: &ast::Query) {
         if !is_mergeable(query) {
             self.describe_materialized(plan);
         }
     }
 
-    /// Describes the columns of `plan` as those of a temporary table.
+    /// Gives the computed columns of `plan` the metadata of a temporary table's columns.
     pub fn describe_materialized(&mut self, plan: &LogicalPlan) {
         for column in &plan.schema().columns {
             if self.metadata.is_computed(column.id) {
@@ -196,8 +196,8 @@ impl ColumnFacts {
         self.metadata.record(&column_expr(output), metadata);
     }
 
-    /// Returns the columns of a CTE under new ids, for a further reference to it. The copies get the keys, full-text
-    /// indexes and metadata of the originals.
+    /// Returns the columns of a CTE under new ids, for a further reference to it. The copies get the keys,
+    /// full-text indexes and metadata of the originals.
     pub fn copy_columns(&mut self, ids: &mut IdAllocator, original: &Schema) -> SchemaRef {
         let mut new_ids: HashMap<ColumnId, ColumnId> = HashMap::new();
         for id in original.ids() {

@@ -53,7 +53,7 @@ pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
     })
 }
 
-/// Binds the rules of those of `tables` that have any.
+/// Binds the [`RowRules`] of each of `tables` that has any.
 ///
 /// # Errors
 ///
@@ -77,8 +77,9 @@ pub fn bind_over_columns(text: &str, columns: &[ColumnInfo], ctx: BindContext<'_
     definition.bind(text, &row_scope(written_columns(columns))?)
 }
 
-/// Returns the context for a table's expressions. Numbers and dates become strings in the connection's collation, which must
-/// not decide what is stored or accepted.
+/// Returns the evaluation context for a table's expressions, which has the default collation. Numbers and
+/// dates become strings in the connection's collation, and a session's setting must not decide what is stored
+/// or accepted.
 fn with_default_collation(eval: &Arc<EvalContext>) -> Arc<EvalContext> {
     if eval.connection_collation == Collation::DEFAULT {
         return Arc::clone(eval);
@@ -87,8 +88,8 @@ fn with_default_collation(eval: &Arc<EvalContext>) -> Arc<EvalContext> {
     Arc::new(EvalContext { connection_collation: Collation::DEFAULT, warnings, ..eval.for_folding() })
 }
 
-/// Returns the row's columns by offset, including those that are being added or dropped, as they are still
-/// written. If a name occurs twice, the first column wins.
+/// Returns the row's columns by offset. Columns that are being added or dropped are included, because they
+/// are still written. If a name occurs twice, the first column wins.
 fn written_columns(table_columns: &[ColumnInfo]) -> Vec<OutputColumn> {
     let mut names = HashSet::with_capacity(table_columns.len());
     let mut columns = Vec::with_capacity(table_columns.len());
@@ -117,7 +118,8 @@ impl<'a> DefinitionBinder<'a> {
         let mut binder = Binder::new(ctx, 0);
         binder.mode.in_table_definition = true;
         binder.mode.definition_columns = columns;
-        // The stored text introduces each literal with its character set, and must mean the same in all sessions.
+        // The stored text introduces each literal with its character set, and must mean the same in all
+        // sessions.
         binder.mode.utf8mb4_collation = Collation::DEFAULT;
         DefinitionBinder { binder }
     }

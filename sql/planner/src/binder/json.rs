@@ -102,8 +102,9 @@ fn json_columns(
     Ok(columns)
 }
 
-/// Returns the type of a column. Text has the connection's collation by default, which a view writes into its
-/// definition. A stored program keeps the collation that it had in earlier releases.
+/// Returns the type of a column of JSON_TABLE. Text has the connection's collation by default, and a new view
+/// writes that collation into its definition. In a stored view or program, the default is
+/// [`Collation::DEFAULT`].
 fn json_type(
     ctx: BindContext<'_>,
     mode: BindMode<'_>,

@@ -7,6 +7,10 @@
 //!
 //! Every subquery and common table expression is bound once. `query::subquery_timing` decides when a subquery
 //! runs.
+//!
+//! `Binder` holds the recursion over queries and expressions. Each of its fields owns one concern, such as
+//! `ids::IdAllocator` or `uses::UseRecorder`. Statements (`dml`), views, windows and table definitions are bound
+//! by functions that call the binder.
 
 mod builder;
 mod column_facts;
@@ -92,7 +96,7 @@ pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     plan_statement(statement, params, ctx, false)
 }
 
-/// Returns the largest number of rows that an operator is expected to produce from stored tables.
+/// Returns the largest row estimate of any operator that reads stored tables, directly or through its inputs.
 fn largest_estimate(plan: &PhysicalPlan) -> f64 {
     match plan.inputs().into_iter().map(largest_estimate).reduce(f64::max) {
         Some(0.0) => 0.0,
@@ -269,8 +273,9 @@ pub fn plan_filter(
     })
 }
 
-/// Binds the conjuncts of the WHERE clause of SHOW, which then refer to `columns` by position, so that rows need not be
-/// built if they fail. Returns `None` if the condition is invalid or cannot be evaluated without a plan.
+/// Binds the conjuncts of the WHERE clause of SHOW, which refer to `columns` by position. The caller can then
+/// skip building the rows that fail them. Returns `None` if the condition is invalid or cannot be evaluated
+/// without a plan.
 pub fn bind_filter(
     columns: &[(String, FieldType)],
     condition: &ast::Expr,
@@ -316,7 +321,8 @@ pub fn bind_constant(expr: &ast::Expr, ctx: BindContext<'_>) -> Result<Expr> {
 
 /// Binds the queries and expressions of one statement, which are mutually recursive.
 ///
-/// Each field is the state of one concern. Code that binds no further syntax takes only the fields that it needs.
+/// Each field is the state of one concern. Code that binds no further syntax takes only the fields that it
+/// needs.
 pub(crate) struct Binder<'a> {
     ctx: BindContext<'a>,
     mode: BindMode<'a>,
@@ -413,8 +419,8 @@ impl<'a> Binder<'a> {
         bound
     }
 
-    /// Returns whether the text being bound is stored in a table, a view or a program. Checks that earlier releases
-    /// did not make skip it, so that their definitions can still be used and restored.
+    /// Returns whether the text being bound is stored in a table, a view or a program. Some checks apply only
+    /// to new statements, so that a stored definition that fails them can still be used and restored.
     fn in_stored_definition(&self) -> bool {
         self.mode.in_table_definition
             || self.views.in_view()
@@ -491,7 +497,8 @@ pub(crate) struct ExprScope<'s> {
     has_input: bool,
     /// Whether the expression being bound is evaluated only under a condition.
     in_branch: bool,
-    /// Whether that condition is one of CASE or a similar function, rather than an operand of AND or OR.
+    /// Whether the expression being bound is a branch of CASE or a similar function, rather than an operand
+    /// of AND or OR.
     in_case: bool,
     /// Whether the expression being bound is part of an assigned value.
     in_assignment: bool,

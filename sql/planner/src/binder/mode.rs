@@ -10,7 +10,8 @@ use rutile_types::{Charset, Collation, SqlMode};
 pub(super) struct BindMode<'a> {
     /// The purpose for which the tables of the current FROM clause are read.
     pub purpose: ScanPurpose,
-    /// The collation of string literals in a view or an inlined function. `None` means `collation_connection`.
+    /// The collation of string literals in a view or an inlined function. `None` means
+    /// `collation_connection`.
     pub literal_collation: Option<Collation>,
     /// The character set in which the text was sent: the session's, or that of the session that created the
     /// view or function.
@@ -24,8 +25,8 @@ pub(super) struct BindMode<'a> {
     pub definition_columns: &'a [ColumnInfo],
     /// Whether the statement is INSERT, REPLACE, UPDATE, DELETE or LOAD DATA.
     pub is_dml: bool,
-    /// Whether ONLY_FULL_GROUP_BY is enforced. It applies to a view's query when the view is read, but not when
-    /// the view is defined, described or locked.
+    /// Whether ONLY_FULL_GROUP_BY is enforced. It applies to a view's query when the view is read, but not
+    /// when the view is defined, described or locked.
     pub checks_grouping: bool,
 }
 

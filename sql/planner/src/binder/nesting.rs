@@ -6,8 +6,8 @@ use super::query::locking::LockableTable;
 
 /// Maximum nesting depth of queries.
 const QUERY_DEPTH_MAX: usize = 64;
-/// Maximum nesting depth of expressions and set operations. The parser limits each statement and each view, but
-/// not their sum.
+/// Maximum nesting depth of expressions and set operations. The parser limits each statement and each view,
+/// but not their sum.
 const NESTING_MAX: usize = 3000;
 
 /// The parts of a query block's result that the enclosing expression or set operation does not look at.

@@ -2,11 +2,11 @@
 //!
 //! The context is used twice:
 //!
-//! - When a statement is prepared, the derived types are reported to the client. Drivers encode values by them:
-//!   Connector/J marks a number as unsigned only if its parameter is.
+//! - When a statement is prepared, the derived types are reported to the client. Drivers encode values by
+//!   them: Connector/J marks a number as unsigned only if its parameter is.
 //! - When it is executed, a parameter normally has the type of its value. Many drivers bind every value as a
-//!   string, which would turn exact arithmetic into floating-point arithmetic. As in MySQL, a string is therefore
-//!   read as an exact number if the operands next to it are integers or decimals.
+//!   string, which would turn exact arithmetic into floating-point arithmetic. As in MySQL, a string is
+//!   therefore read as an exact number if the operands next to it are integers or decimals.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -114,12 +114,13 @@ fn widest_type(ty: &FieldType) -> FieldType {
 pub(super) struct ParameterContext {
     /// BIGINT, BIGINT UNSIGNED or the widest DECIMAL.
     ty: FieldType,
-    /// Whether a decimal keeps the scale it is written with, as MySQL displays it in the results of IF and CASE.
-    /// Otherwise it has the maximum scale.
+    /// Whether a decimal keeps the scale that it is written with, as in MySQL's results of IF and CASE:
+    /// `'1.50'` has scale 2. Otherwise it has the maximum scale.
     keeps_scale: bool,
 }
 
-/// A parameter in a LIMIT clause that is a variable of a stored program, and the values for which the plan is valid.
+/// A parameter in a LIMIT clause that is a variable of a stored program, and the values for which the plan is
+/// valid.
 type LimitVariable = (usize, RangeInclusive<u64>);
 
 /// The placeholders of the text that is being bound: their types, and the expressions that they stand for.
@@ -297,7 +298,7 @@ impl Binder<'_> {
     }
 }
 
-/// Returns the text of a numeric literal that MySQL's decimals can hold, and ours cannot.
+/// Returns the text of a numeric literal that fits MySQL's decimals but has too many digits for Rutile's.
 fn overlong_number(expr: &ast::Expr) -> Option<String> {
     let (sign, expr) = match expr {
         ast::Expr::Unary { op: UnaryOp::Neg, expr } => ("-", &**expr),

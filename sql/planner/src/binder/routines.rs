@@ -33,8 +33,8 @@ impl Routines {
         self.calls
     }
 
-    /// Returns the slot for a call. Calls of one function share it, so that an item of the select list equals the same
-    /// expression in GROUP BY or ORDER BY.
+    /// Returns the slot for a call. All calls of one function share a slot, so that an item of the select
+    /// list equals the same expression in GROUP BY or ORDER BY.
     pub fn shared_slot(&mut self, ids: &mut IdAllocator, used: RoutineUse) -> usize {
         let is_same = |other: &&RoutineUse| {
             Arc::ptr_eq(&other.routine, &used.routine)
@@ -52,7 +52,8 @@ impl Routines {
         slot
     }
 
-    /// Gives the calls of functions that are not deterministic slots of their own, so that `expr` equals no other.
+    /// Gives each call of a function that is not deterministic its own slot, so that `expr` equals no other
+    /// expression. In `SELECT f(), f()`, the function then runs twice.
     pub fn with_separate_calls(&mut self, ids: &mut IdAllocator, expr: Expr) -> Expr {
         expr.transform(&mut |mut part| {
             if let Expr::Call(call) = &mut part
@@ -69,7 +70,8 @@ impl Routines {
         self.calls.iter().find(|used| used.slot == Some(slot))
     }
 
-    /// Returns whether an expression has one value for each row, provided that functions are what they are declared to be.
+    /// Returns whether an expression always has the same value for the same row. Stored functions that are
+    /// declared DETERMINISTIC are trusted.
     pub fn is_deterministic(&self, expr: &Expr) -> bool {
         !varies_except(expr, &|call| self.routine_of(call).is_some_and(RoutineUse::is_deterministic))
     }

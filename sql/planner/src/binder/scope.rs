@@ -181,10 +181,11 @@ impl ScopeChain {
         ScopeChain { scope: Rc::new(scope), outer, aggregates: RefCell::default(), items: RefCell::default() }
     }
 
-    /// Returns the outer query in which an aggregate of `columns` is evaluated, or `None` for this query.
-    /// That is the innermost query that provides one of the columns or, if it does not allow aggregates, the
-    /// nearest query inside it that does. An aggregate without columns belongs to this query if
-    /// `allowed_here`.
+    /// Returns the outer query in which an aggregate of `columns` is evaluated, or `None` if it belongs to
+    /// this query. The aggregate belongs to the innermost query that provides one of the columns: in
+    /// `SELECT (SELECT MAX(t.a) FROM u) FROM t`, the outer query computes `MAX`. If that query does not allow
+    /// aggregates here, the nearest query inside it that allows them is used. An aggregate without columns
+    /// belongs to this query if `allowed_here`.
     pub fn aggregation_scope(&self, columns: &[ColumnId], allowed_here: bool) -> Option<&ScopeChain> {
         let provides_column =
             |level: &ScopeChain| level.scope.columns.iter().any(|c| columns.contains(&c.column.id));

@@ -1,7 +1,8 @@
 //! Generated columns whose values depend on the settings of the session that computes them.
 //!
-//! A virtual column is stored like any other, with the value that its writer has computed. MySQL computes it when it is
-//! read, and when an index on it is built. The columns for which that makes a difference are computed again at those times.
+//! Rutile stores a virtual column like any other, with the value that the writing session computed. MySQL
+//! computes it when it is read, and when an index on it is built. If the value depends on the session, for
+//! example on its time zone, Rutile also computes it again at those two times.
 
 use rutile_error::Result;
 use rutile_expr::registry;
@@ -10,7 +11,8 @@ use rutile_schema::model::TableInfo;
 use super::{BindContext, bind_rules};
 use crate::plan::exprs::depends_on_session;
 
-/// Returns the offsets of the virtual columns that depend on the session, directly or through another virtual column.
+/// Returns the offsets of the virtual columns that depend on the session, directly or through another virtual
+/// column.
 ///
 /// # Errors
 ///

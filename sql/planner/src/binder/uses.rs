@@ -1,9 +1,10 @@
 //! Records the tables that a statement references and the privileges that it needs on them.
 //!
 //! As in MySQL, a column needs SELECT when a name resolves to it, so every lookup in a [`Scope`] is logged.
-//! Each column of a view lists the columns that it is computed from. A privilege on a view's column
-//! therefore extends to those columns, where it is required of the view's definer, and an unused column of a
-//! mergeable view needs nothing.
+//! Each column of a view lists the columns that it is computed from, and a privilege on the view's column
+//! extends to those columns. For example, if `v` is `SELECT a + 1 AS x, b FROM t`, then `SELECT x FROM v`
+//! needs SELECT on `v.x` from the session's account, and SELECT on `t.a` from the view's definer. It needs
+//! nothing on `t.b`, because `v` is mergeable and `b` is unused.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -53,8 +54,8 @@ struct OpenView {
     reference: usize,
     /// The account whose privileges apply inside the view; `None` is the session's account.
     principal: Option<Definer>,
-    /// The query block whose items are the view's columns, if they need privileges only when they are used.
-    /// The pointer is only compared.
+    /// The query block whose items are the view's columns. `None` if the inputs of all columns need
+    /// privileges, whether or not the columns are used. The pointer is only compared.
     select: Option<*const ast::Select>,
 }
 
@@ -102,7 +103,8 @@ impl UseRecorder {
         self.references.len() - 1
     }
 
-    /// Returns the view definer whose privileges apply here, and the reference of the outermost enclosing view.
+    /// Returns the view definer whose privileges apply here, and the reference of the outermost enclosing
+    /// view.
     pub fn principal(&self) -> (Option<Definer>, Option<usize>) {
         (
             self.views.last().and_then(|view| view.principal.clone()),
@@ -221,8 +223,8 @@ impl UseRecorder {
         }
     }
 
-    /// Records `FOR UPDATE` on a base table. The privilege is required on the object that the statement
-    /// names.
+    /// Records `FOR UPDATE` on a base table. The privilege is required on the table or outermost view that
+    /// the statement names.
     pub fn record_exclusive_lock(&mut self, reference: usize) {
         let named = self.references[reference].used.view.unwrap_or(reference);
         self.references[named].used.locks_exclusively = true;

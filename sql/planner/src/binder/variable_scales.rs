@@ -1,7 +1,8 @@
 //! The scale at which a statement reads a DECIMAL user variable that it also assigns.
 //!
-//! In MySQL each value has its own scale, but here the type of an expression fixes it. A read must therefore have room for
-//! whatever the statement assigns, also further on, as in `SELECT @previous, @previous := price`.
+//! In MySQL each value has its own scale, but in Rutile the type of an expression fixes the scale. A read
+//! must therefore have room for whatever the statement assigns, even later in its text. In
+//! `SELECT @previous, @previous := price`, the read needs scale 2 if `price` is a DECIMAL(10, 2).
 
 use std::collections::HashMap;
 
@@ -29,7 +30,7 @@ impl VariableScales {
         *largest = scale.max(*largest);
     }
 
-    /// Raises the scale of a read to that of the assignments that are known.
+    /// Raises the scale of a read to the largest scale that is known to be assigned to the variable.
     pub(super) fn widen_read(&mut self, name: &str, ty: &mut FieldType) {
         if ty.family() == Family::Decimal {
             let name = name.to_lowercase();

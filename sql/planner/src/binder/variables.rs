@@ -30,7 +30,8 @@ impl UserVariables {
         UserVariables { scales, ..UserVariables::default() }
     }
 
-    /// Returns the scales for binding the statement again, if a read would round a value after `passes` passes.
+    /// Returns the scales for binding the statement again, if a read would round a value after `passes`
+    /// passes.
     pub fn scales_for_next_pass(&self, passes: usize) -> Option<VariableScales> {
         // Each pass carries a scale to one more variable, so there is no need for more passes than variables.
         // Without this bound, the scale in `@a := @a * 0.5` would grow in every pass.

@@ -74,13 +74,14 @@ pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> R
     Ok(from.plan.schema().columns.clone())
 }
 
-/// Checks a view as MySQL does when it creates one: the definers of the views and functions that it uses must exist and have
-/// the privileges that those need. Its own definer is not checked.
+/// Checks a new view as MySQL does. For each view and function that the new view uses, the definer must exist
+/// and have the privileges that this view or function needs. The definer of the new view itself is not
+/// checked.
 ///
 /// # Errors
 ///
-/// Fails as [`view_columns`] does, or with `NoSuchDefiner`. A missing privilege gives `ViewInvalid` within another view, and
-/// otherwise error 1370.
+/// Fails as [`view_columns`] does, or with `NoSuchDefiner`. A missing privilege gives `ViewInvalid` within
+/// another view, and otherwise error 1370.
 pub fn check_view_sources(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> Result<()> {
     let Some(view) = &table.view else { return Ok(()) };
     let mut binder = Binder::new(ctx, 0);

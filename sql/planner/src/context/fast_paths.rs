@@ -1,5 +1,5 @@
-//! The switches of `rutile_fast_paths`. A fast path has the same result as the general path that it bypasses, and
-//! the SQL fuzzer turns it off to check that. See "Fast paths" in `docs/testing.md`.
+//! The switches of `rutile_fast_paths`. A fast path has the same result as the general path that it bypasses,
+//! and the SQL fuzzer turns it off to check that. See "Fast paths" in `docs/testing.md`.
 
 /// A fast path. The variants are in the order of [`FastPaths::DEFAULT`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,8 @@ pub enum FastPath {
     RowLookups,
     /// A reader skips the rows of an OFFSET without decoding them, and an index join without looking them up.
     OffsetSkipping,
-    /// A statement requests locks that depend on each other in one round, by guessing what the earlier ones will read.
+    /// A statement requests locks that depend on each other in one round, by guessing what the earlier ones
+    /// will read.
     PredictedLocks,
     /// A large statement locks the index entries that it has written at its end, in key order.
     PostponedLocks,

@@ -1,4 +1,5 @@
-//! The inputs of the planner: a statement's [`BindContext`], the session's settings, and the state of the server.
+//! The inputs of the planner: a statement's [`BindContext`], the session's settings, and the state of the
+//! server.
 
 mod fast_paths;
 
@@ -67,8 +68,8 @@ pub trait StatisticsSource: Sync {
 
 /// Provides the times of a statement's `AS OF TIMESTAMP` clauses.
 pub trait HistorySource: Sync {
-    /// Returns the time that an expression stands for, and its schema. Returns `None`, and notes the expression, if the time
-    /// has not been opened.
+    /// Returns the time that an expression stands for, and its schema. Returns `None`, and notes the
+    /// expression, if the time has not been opened.
     fn find(&self, time: &ast::Expr) -> Option<(Arc<AsOf>, Arc<InfoSchema>)>;
 }
 

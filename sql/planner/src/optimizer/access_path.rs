@@ -29,8 +29,8 @@ const LOOKUP_COST_PER_ROW: f64 = 4.0;
 const LOOKUP_COST_PER_ROW_CORRELATED: f64 = 2.0;
 /// Number of rows that an index scan without a limit reads before its lookups start to miss the caches.
 const CACHED_LOOKUPS_MAX: f64 = 20_000.0;
-/// Factor by which further lookups cost more. A table scan thus replaces an index that selects over a tenth of a
-/// very large table.
+/// Factor by which further lookups cost more. A table scan thus replaces an index that selects over a tenth
+/// of a very large table.
 const UNCACHED_LOOKUP_FACTOR: f64 = 2.5;
 /// Cost of the seek for one key in a batch of range lookups.
 const RANGE_COST: f64 = 50.0;
@@ -41,8 +41,8 @@ const FETCH_COST: f64 = 25.0;
 const LARGE_TABLE_ROWS_MIN: f64 = 200_000.0;
 /// Maximum factor by which lookups in a large table are penalized.
 const LOOKUP_PENALTY_MAX: f64 = 8.0;
-/// Part of its ranges that a scan under a limit is assumed to read before its filters start to match, if the
-/// statistics cannot tell. The matching rows may all lie at the far end.
+/// Fraction of its ranges that a scan under a limit is assumed to read before its filters start to match, if
+/// the statistics cannot tell. This allows for the risk that all matching rows lie at the far end.
 const FRACTION_BEFORE_MATCHES_GUESS: f64 = 0.05;
 /// Maximum number of branches of an index merge whose ranges also use the other filters.
 const SHARING_BRANCHES_MAX: usize = 16;
@@ -65,16 +65,17 @@ pub struct AccessPath {
 }
 
 impl AccessPath {
-    /// Returns the cost of this path of `scan` for comparison with the cost of a [`lookup`], in which a row that is
-    /// read through an index costs a batch get. Among the paths of one table it counts less, so that an index is
-    /// used where MySQL would use it.
+    /// Returns the cost of this path of `scan` for comparison with the cost of a [`lookup`]. In that
+    /// comparison, a row that is read through an index costs `FETCH_COST`. Among the paths of one table it
+    /// costs only `LOOKUP_COST_PER_ROW`, so that an index is used where MySQL would use it.
     pub fn cost_in_join(&self, scan: &LogicalScan) -> f64 {
         let fetches_rows = self.index.is_some() && !self.covering && scan.lock.is_none();
         if fetches_rows { self.cost * FETCH_COST / LOOKUP_COST_PER_ROW } else { self.cost }
     }
 
     /// Returns whether `other` is at least as good in every respect and its ranges come from more filters.
-    /// Estimates cannot be trusted to tell such paths apart.
+    /// For `a = 1 AND b = 2`, an index on `(a, b)` dominates an index on `(a)`. Estimates cannot be trusted
+    /// to tell such paths apart.
     pub fn is_dominated_by(&self, other: &AccessPath, covering_matters: bool, order_matters: bool) -> bool {
         let used = &self.key_match.used;
         let other_used = &other.key_match.used;
@@ -127,7 +128,8 @@ pub fn choose(scan: &LogicalScan, order: &[SortKey], wanted: Option<f64>) -> Acc
     best.map_or_else(|| table_path(scan, order), |best| paths.swap_remove(best))
 }
 
-/// Estimates how many rows a path reads until it has found `wanted` of the `matching` rows that pass the filters.
+/// Estimates how many rows a path reads until it has found `wanted` of the `matching` rows that pass the
+/// filters.
 fn rows_read(scan: &LogicalScan, path: &AccessPath, wanted: f64, matching: f64) -> f64 {
     let KeyMatch { used, points, .. } = &path.key_match;
     let rows_per_match = (path.rows / matching).max(1.0);
@@ -173,7 +175,8 @@ pub fn sort_cost(rows: f64) -> f64 {
     rows * rows.max(2.0).log2() * 0.1
 }
 
-/// Returns the factor by which a seek in a table costs more, relative to a scanned row, than in a small one.
+/// Returns how much more a seek costs in this table than in a small table, relative to a scanned row: 1 up to
+/// 200,000 rows, 5 at a million, and at most 8.
 pub fn seek_penalty(scan: &LogicalScan) -> f64 {
     (scan.stats.rows / LARGE_TABLE_ROWS_MIN).clamp(1.0, LOOKUP_PENALTY_MAX)
 }
@@ -232,8 +235,8 @@ pub fn key_columns(scan: &LogicalScan, index: &IndexInfo) -> Vec<KeyColumn> {
     columns.collect()
 }
 
-/// Returns the columns by which the entries of an index are ordered: its own, then those of the handle. For
-/// `None`, returns those of the table's rows.
+/// Returns the columns by which the entries of an index are ordered: the index's columns, then the handle's
+/// columns. For `None`, returns the handle's columns, which order the table's rows.
 pub fn ordering_columns(scan: &LogicalScan, index: Option<&IndexInfo>) -> Vec<KeyColumn> {
     let mut columns = index.map_or_else(Vec::new, |index| key_columns(scan, index));
     for column in handle_columns(scan) {
@@ -356,8 +359,8 @@ fn index_merge_path(scan: &LogicalScan) -> Option<AccessPath> {
     best
 }
 
-/// Returns the most selective key ranges for `condition`, with their estimated row count. The ranges may also use
-/// the `shared` filters.
+/// Returns the most selective key ranges for `condition`, with their estimated row count. The ranges may also
+/// use the `shared` filters.
 fn key_read(scan: &LogicalScan, condition: Expr, shared: &[Expr]) -> Option<(KeyRead, f64)> {
     let mut filters = shared.to_vec();
     split_and(condition, &mut |part| filters.push(part));
@@ -375,7 +378,8 @@ fn key_read(scan: &LogicalScan, condition: Expr, shared: &[Expr]) -> Option<(Key
     reads.min_by(|a, b| a.1.total_cmp(&b.1))
 }
 
-/// Estimates the number of rows in the ranges of a key. `key_match` is the match of `filters` with its `columns`.
+/// Estimates the number of rows in the ranges of a key. `key_match` is the match of `filters` with its
+/// `columns`.
 fn estimate_range_rows(
     scan: &LogicalScan,
     index: Option<&IndexInfo>,
@@ -510,8 +514,9 @@ pub fn lookup(scan: &LogicalScan, conditions: &[Expr], outer: &Schema) -> Option
     best
 }
 
-/// Returns the single range that the scan's filters put on the first of the key `columns` that follow those of
-/// a lookup, and its selectivity. As in MySQL, a locking lookup reads all rows of its key.
+/// Returns the single range that the scan's filters put on the first of `columns`, and its selectivity.
+/// `columns` are the key columns after the lookup's columns: with an index on `(a, b)`, a lookup by `a` can
+/// also use `b > 5`. As in MySQL, a locking lookup reads all rows of its key instead.
 fn following_range(scan: &LogicalScan, columns: &[KeyColumn]) -> Option<(Vec<Vec<RangeExpr>>, f64)> {
     let KeyMatch { conditions, used, .. } = match_key(columns.get(..1)?, &scan.filters);
     let is_list = |condition: &RangeExpr| {

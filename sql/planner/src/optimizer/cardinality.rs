@@ -251,7 +251,8 @@ impl<'p> Estimates<'p> {
         if pairs.is_empty() {
             return 1.0;
         }
-        // If a constant was propagated to both columns of a pair, the filters have already applied their equality.
+        // If a constant was propagated to both columns of a pair, as from `t.a = u.a AND t.a = 5`, the
+        // filters have already applied the selectivity of that equality.
         let applied =
             pairs.iter().filter_map(|(l, r)| Some(fixed_fraction(left, *l)?.min(fixed_fraction(right, *r)?)));
         (self.unfiltered_selectivity(left, right, pairs) / applied.product::<f64>()).min(1.0)

@@ -65,7 +65,8 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
             })
         }
         PhysicalNode::Project { input, exprs } => {
-            // A vector distance is worth an extra column, because a TopN by it can then follow it to the stores.
+            // A vector distance is worth an extra column, because a TopN by it can then follow it to the
+            // stores.
             let is_worthwhile = exprs.len() <= input.schema.len() || exprs.iter().any(vector::has_extension);
             let can_push = all_pushable(&exprs) && is_worthwhile && !exprs.iter().any(may_be_long);
             push_below_gather(in_order_for(&exprs, push_child(input)), can_push, |input| {

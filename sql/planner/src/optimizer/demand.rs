@@ -29,7 +29,8 @@ impl Demand {
     pub const ANY_ROW: Demand = Demand { order: Vec::new(), rows: 1.0 };
 }
 
-/// Returns the demand on the first input of `plan`, given that on `plan`. `None` stands for all rows.
+/// Returns the demand on the first input of `plan`, given the `demand` on `plan` itself. `None` stands for
+/// all rows.
 pub fn input_demand(plan: &LogicalPlan, demand: Option<&Demand>) -> Option<Demand> {
     match (plan, demand) {
         (LogicalPlan::Limit { limit, .. }, _) => {
@@ -59,8 +60,10 @@ pub fn is_ordered_by(order: &[SortKey], schema: &Schema) -> bool {
 
 /// Estimates how many of `input` rows are read until they have yielded `wanted` of their `output` rows.
 ///
-/// The rows that yield nothing may all come first, as old rows do in a search for recent ones. The estimate is
-/// therefore a geometric mean of that case and of an even distribution, which counts twice.
+/// The rows that yield nothing may all come first, as old rows do in a search for recent rows. The estimate
+/// is therefore the geometric mean of that worst case and of an even distribution, which counts twice. To get
+/// 10 of 100 matches among 10,000 rows, an even distribution needs 1,000 rows and the worst case 9,910, so
+/// the estimate is about 2,150.
 pub fn rows_read_for(wanted: f64, input: f64, output: f64) -> f64 {
     let even = (wanted * input / output).min(input);
     let worst = (input - output + wanted).min(input).max(even);
@@ -82,7 +85,8 @@ pub fn input_rows<'p>(plan: &'p LogicalPlan, wanted: f64, estimates: &Estimates<
     }
 }
 
-/// Returns the order of its first input in which `plan` can stream its rows in `order`, if there is one.
+/// Returns the order that the first input of `plan` must have for `plan` to stream its rows in `order`.
+/// Returns `None` if no order of the input achieves this.
 pub fn input_order(plan: &LogicalPlan, order: &[SortKey]) -> Option<Vec<SortKey>> {
     match plan {
         LogicalPlan::Filter { .. } => Some(order.to_vec()),
@@ -120,8 +124,8 @@ pub fn map_order<'e>(
     order.iter().map(map_key).collect()
 }
 
-/// Extends `order` so that it makes the rows with equal grouping `keys` adjacent. Returns `None` if the rows of
-/// a group may differ in `order`.
+/// Extends `order` so that it makes the rows with equal grouping `keys` adjacent. Returns `None` if the rows
+/// of a group may differ in `order`.
 fn grouped_order(input: &LogicalPlan, keys: &[Expr], mut order: Vec<SortKey>) -> Option<Vec<SortKey>> {
     let ids: Vec<ColumnId> = keys.iter().map(column_id).collect::<Option<_>>()?;
     let mut dependent = Vec::new();
@@ -144,7 +148,8 @@ fn grouped_order(input: &LogicalPlan, keys: &[Expr], mut order: Vec<SortKey>) ->
     Some(order)
 }
 
-/// Collects the other columns of each table that has a unique key among `ids`.
+/// Collects the columns that `ids` determine: for each table that has a unique key among `ids`, the columns
+/// outside that key.
 fn collect_dependent_columns(plan: &LogicalPlan, ids: &[ColumnId], dependent: &mut Vec<ColumnId>) {
     match plan {
         LogicalPlan::Scan(scan) => {

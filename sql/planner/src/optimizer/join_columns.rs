@@ -1,7 +1,7 @@
 //! Removes the columns that a large hash join neither reads nor has to output from its inputs.
 //!
-//! After column pruning, a reader still outputs the columns of its filter, and a join those of its conditions. The stores
-//! would send them, and every join above would copy them.
+//! After column pruning, a reader still outputs the columns of its filter, and a join still outputs the
+//! columns of its conditions. The stores would send these columns, and every join above would copy them.
 
 use rutile_expr::Expr;
 
@@ -13,8 +13,8 @@ use crate::plan::schema::{Schema, SchemaRef};
 /// Estimated number of rows in an input of a join above which further operators pay off.
 const INPUT_ROWS_MIN: f64 = 20_000.0;
 
-/// Adds projections below the hash joins whose parent is a projection or an aggregate. Such a projection is in turn the
-/// parent of the next join. Must run before coprocessor pushdown.
+/// Adds projections below the hash joins whose parent is a projection or an aggregate. Such a projection is
+/// in turn the parent of the next join. Must run before coprocessor pushdown.
 pub fn prune(plan: &mut PhysicalPlan) {
     match &mut plan.node {
         PhysicalNode::Project { input, exprs } => narrow_join(input, exprs.iter_mut()),
@@ -29,8 +29,8 @@ pub fn prune(plan: &mut PhysicalPlan) {
     plan.inputs_mut().into_iter().for_each(prune);
 }
 
-/// Narrows the inputs of `plan` if it is a large hash join. `readers` are all expressions over its output, and are
-/// adapted to the new positions.
+/// Narrows the inputs of `plan` if it is a large hash join. `readers` are all expressions over its output,
+/// and are adapted to the new positions.
 fn narrow_join<'e>(plan: &mut PhysicalPlan, readers: impl Iterator<Item = &'e mut Expr>) {
     let PhysicalNode::HashJoin(join) = &mut plan.node else { return };
     if join.left.rows.max(join.right.rows) <= INPUT_ROWS_MIN
@@ -54,8 +54,9 @@ fn narrow_join<'e>(plan: &mut PhysicalPlan, readers: impl Iterator<Item = &'e mu
     readers.into_iter().for_each(|expr| move_columns(expr, &kept));
 }
 
-/// Narrows the inputs of a join to the `needed` positions in their concatenation and those that the join reads. Returns
-/// the positions that remain, in ascending order.
+/// Narrows the inputs of a join to the `needed` columns and the columns that the join itself reads. Positions
+/// refer to the left columns followed by the right columns. Returns the positions that remain, in ascending
+/// order.
 fn narrow_inputs(join: &mut HashJoin, mut needed: Vec<usize>) -> Vec<usize> {
     let split = join.left.schema.len();
     needed.extend(join.filter.iter().flat_map(Expr::columns));

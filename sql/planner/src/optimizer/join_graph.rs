@@ -66,8 +66,9 @@ pub fn count_nodes(plan: &LogicalPlan) -> usize {
     }
 }
 
-/// Returns whether no two nodes in the join graph of `plan` output the same column. Copies of a subquery have the
-/// same column ids, and only the projections between them, which a graph omits, keep them apart.
+/// Returns whether no two nodes in the join graph of `plan` output the same column. Copies of a subquery have
+/// the same column ids. Only the projections between the copies keep those ids apart, and a join graph omits
+/// such projections.
 pub fn has_distinct_columns(plan: &LogicalPlan) -> bool {
     fn collect(plan: &LogicalPlan, seen: &mut HashSet<ColumnId>) -> bool {
         match plan {

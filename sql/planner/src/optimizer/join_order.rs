@@ -8,8 +8,8 @@
 //! search repeatedly joins the pair with the smallest result. `STRAIGHT_JOIN` and the `JOIN_FIXED_ORDER` hint
 //! keep the written order.
 //!
-//! Under a LIMIT, the best tree competes with *pipelines*: left-deep nested loops whose first input is read in
-//! the required order, or sorted first, so that they stop after the rows that are needed.
+//! Under a LIMIT, the best tree competes with *pipelines*: left-deep nested loops whose first input is read
+//! in the required order, or sorted first, so that they stop after the rows that are needed.
 
 use std::collections::HashMap;
 
@@ -45,12 +45,13 @@ const COMPARISON_COST: f64 = 0.3;
 const APPLY_START_COST: f64 = 300.0;
 /// Minimum number of rows per key for which stopping at the first match beats a batch of lookups.
 const FIRST_MATCH_ROWS_MIN: f64 = 100.0;
-/// Maximum number of outer rows for which an Apply of several tables may replace a hash join. Its estimate is
-/// too uncertain for more.
+/// Maximum number of outer rows for which an Apply of several tables may replace a hash join. For more rows,
+/// the estimate of such an Apply is too uncertain.
 const COMPLEX_APPLY_RUNS_MAX: f64 = 200.0;
 /// Maximum number of operators in a plan whose cost is estimated in detail.
 const COSTED_OPERATORS_MAX: usize = 32;
-/// Maximum number of pairs of nodes that the search for pipelines examines, beyond those for its first driver.
+/// Maximum number of pairs of nodes that the search for pipelines examines after it has tried the first
+/// driver. A driver is the first input of a pipeline.
 const PIPELINE_PAIRS_MAX: usize = 1000;
 
 /// Reorders every group of joins in a tree. New parameter slots are allocated from `next_slot`.
@@ -88,8 +89,9 @@ fn visit(mut plan: LogicalPlan, demand: Option<&Demand>, loops: &mut NestedLoops
     plan
 }
 
-/// Reorders the joins of a plan that runs for each outer row. A limit without an order does not count: some runs
-/// may find no row, and a pipeline that does not start from the outer values would read all its input each time.
+/// Reorders the joins of a plan that runs for each outer row. A limit without an order does not count: some
+/// runs may find no row, and a pipeline that does not start from the outer values would read all its input
+/// each time.
 fn visit_probe(plan: LogicalPlan, loops: &mut NestedLoops<'_>) -> LogicalPlan {
     match plan {
         LogicalPlan::Limit { input, limit } if !matches!(*input, LogicalPlan::Sort { .. }) => {
@@ -241,7 +243,8 @@ struct Search<'g> {
     reverse_lookups: HashMap<(usize, usize), Option<f64>>,
 }
 
-/// A node and what it is joined on: the numbers of classes, then those of conditions.
+/// A node and what it is joined on: the numbers of its equivalence classes, followed by the numbers of its
+/// other conditions. The conditions are numbered after the graph's last class.
 type JoinedOn = (usize, Vec<usize>);
 
 /// A set of nodes, with its neighbors and the nodes that its members depend on.
@@ -359,7 +362,8 @@ impl<'g> Search<'g> {
         }
     }
 
-    /// Returns the trees of the cheapest plan for `demand`, and others, by their sets of nodes.
+    /// Returns join trees by their sets of nodes. The tree of all nodes is the cheapest plan for `demand`.
+    /// The map also holds its subtrees, and trees that it does not use.
     fn run(mut self, demand: Option<&Demand>) -> HashMap<Mask, JoinTree> {
         let count = self.graph.nodes.len();
         let all_nodes = all_nodes(self.graph);
@@ -401,8 +405,9 @@ impl<'g> Search<'g> {
         trees
     }
 
-    /// Joins the other nodes to a `fraction` of the rows of `driver`, which are read at this `cost`. Each step adds
-    /// the node that leaves the fewest rows. Returns `None` if a node cannot be read by a nested loop.
+    /// Joins the other nodes to a `fraction` of the rows of `driver`, which are read at this `cost`. Each
+    /// step adds the node that leaves the fewest rows. Returns `None` if a node cannot be read by a nested
+    /// loop.
     fn pipeline(&mut self, driver: usize, mut cost: f64, fraction: f64) -> Option<Vec<(Mask, JoinTree)>> {
         let graph = self.graph;
         let all_nodes = all_nodes(self.graph);
@@ -530,8 +535,8 @@ impl<'g> Search<'g> {
         trees
     }
 
-    /// Joins two trees into `rows` rows by the cheapest method: a hash join that builds on the smaller side, an
-    /// index join or an Apply.
+    /// Joins two trees into `rows` rows by the cheapest method: a hash join that builds on the smaller side,
+    /// an index join or an Apply.
     fn join(&mut self, (l, r): (Mask, Mask), (left, right): (&JoinTree, &JoinTree), rows: f64) -> JoinTree {
         let small = left.rows.min(right.rows);
         let large = left.rows.max(right.rows);
@@ -573,7 +578,8 @@ impl<'g> Search<'g> {
         JoinTree { rows, cost: cost + rows, sides: Some(sides), method }
     }
 
-    /// Returns what the node `into` is joined on with the nodes in `from`, or `None` if it is not a single node.
+    /// Returns what the node `into` is joined on with the nodes in `from`, or `None` if it is not a single
+    /// node.
     fn joined_on(&self, from: Mask, into: Mask) -> Option<JoinedOn> {
         let index = into.trailing_zeros() as usize;
         if !into.is_power_of_two() {
@@ -588,7 +594,7 @@ impl<'g> Search<'g> {
         Some((index, classes.chain(between.map(|(number, _)| self.members.len() + number)).collect()))
     }
 
-    /// Returns the conditions of the join of the nodes in `from` with one more.
+    /// Returns the conditions for joining the node `index` to the nodes in `from`.
     fn join_conditions(&self, from: Mask, index: usize) -> Vec<Expr> {
         match self.graph.nodes[index].kind {
             JoinKind::Inner => self.graph.conditions_between(from & self.adjacent[index], 1 << index, false),
@@ -606,8 +612,8 @@ impl<'g> Search<'g> {
         *self.lookups.entry(key).or_insert(lookup.map(|lookup| lookup.path.cost))
     }
 
-    /// Returns the cost of looking up one row of the subquery of a semi join in its `left` side. A hash join does
-    /// that if the subquery has few rows.
+    /// Returns the cost of looking up one row of the subquery of a semi join in its `left` side. A hash join
+    /// does that if the subquery has few rows.
     fn reverse_lookup_cost(&mut self, left: Mask, subquery: Mask) -> Option<f64> {
         if !left.is_power_of_two() {
             return None;
@@ -618,8 +624,8 @@ impl<'g> Search<'g> {
         *self.reverse_lookups.entry(key).or_insert_with(cost)
     }
 
-    /// Returns the cost of probing the single node `into` for one of `outer_rows` rows of `from`, if an Apply is a
-    /// candidate.
+    /// Returns the cost of probing the single node `into` for one of `outer_rows` rows of `from`, if an Apply
+    /// is a candidate.
     fn apply_cost(&mut self, from: Mask, into: Mask, outer_rows: f64) -> Option<f64> {
         let key = self.joined_on(from, into)?;
         let probe = match self.probes.get(&key) {
@@ -632,8 +638,8 @@ impl<'g> Search<'g> {
         probe.filter(|(_, runs_max)| outer_rows <= *runs_max).map(|(cost, _)| cost)
     }
 
-    /// Returns the cost of one run of a node's probe and the maximum number of runs. Returns `None` if the
-    /// conditions do not narrow what it reads, or if an index join reads as little.
+    /// Returns the cost of one run of a node's probe, and the maximum number of runs. Returns `None` if the
+    /// conditions do not narrow what the probe reads, or if an index join reads as little.
     fn estimate_probe(&self, index: usize, conditions: &[Expr]) -> Option<(f64, f64)> {
         let loops = self.loops?;
         let JoinNode { plan, kind, .. } = &self.graph.nodes[index];
@@ -720,7 +726,8 @@ fn find_lookup(inner: &LogicalPlan, conditions: &[Expr]) -> Option<LookupPath> {
     index_join::find_lookup(&Schema::new(outer_columns(inner, conditions)), inner, conditions)
 }
 
-/// Returns, for each node, the nodes with which it shares one of `classes`, or a condition that satisfies `test`.
+/// Returns, for each node, the nodes with which it shares one of `classes`, or a condition that satisfies
+/// `test`.
 fn nodes_joined_by(
     graph: &JoinGraph,
     classes: impl Iterator<Item = Mask>,

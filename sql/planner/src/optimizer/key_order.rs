@@ -19,8 +19,8 @@ pub fn try_stream_aggregate(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {
     is_sorted
 }
 
-/// Converts a hash join to a merge join if both sides can be read in the order of all join keys, and their types
-/// limit the size of their rows.
+/// Converts a hash join to a merge join if both sides can be read in the order of all join keys, and their
+/// types limit the size of their rows.
 pub fn try_merge_join(join: &mut HashJoin) {
     let may_be_wide = [&join.left, &join.right].iter().any(|side| side.schema.declared_row_bytes().is_none());
     if may_be_wide || join.null_equal || matches!(join.kind, JoinKind::Mark | JoinKind::NullAwareAnti) {

@@ -20,8 +20,8 @@
 //! 15. `rules::prune_columns` and `rules::push_topn` again, and `rules::push_limit`: push limits down.
 //!
 //! Then `physical` chooses operators and `access_path` chooses how each table is read. Finally `join_columns`
-//! narrows the inputs of large joins, `coprocessor` pushes operators down to the stores, and `runtime_filters` adds join
-//! filters to their scans.
+//! narrows the inputs of large joins, `coprocessor` pushes operators down to the stores, and
+//! `runtime_filters` adds join filters to their scans.
 
 pub mod access_path;
 pub mod cardinality;

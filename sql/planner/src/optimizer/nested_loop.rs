@@ -37,8 +37,8 @@ impl<'a> NestedLoops<'a> {
         NestedLoops { eval, next_slot, next_id: first_unused_id(plan) }
     }
 
-    /// Returns the probe of a join, without allocating its slots. Returns `None` if the inner side must run only
-    /// once.
+    /// Returns the probe of a join, without allocating its slots. Returns `None` if the inner side must run
+    /// only once.
     pub fn probe(&self, kind: JoinKind, inner: &LogicalPlan, conditions: &[Expr]) -> Option<Probe> {
         if !is_repeatable(inner) || conditions.iter().any(varies) {
             return None;
@@ -55,7 +55,8 @@ impl<'a> NestedLoops<'a> {
         Some(Probe { plan: push_down(probe, self.eval), bindings })
     }
 
-    /// Returns the condition under which a row of `inner` makes `NOT IN` fail, if the outer value is not NULL.
+    /// Returns the condition under which a row of `inner` makes `NOT IN` fail, if the outer value is not
+    /// NULL.
     fn equal_or_null(&self, equality: &Expr, inner: &LogicalPlan) -> Option<Expr> {
         let key = hashable_key(equality, inner)?;
         if !equality.args().iter().any(|arg| arg != key && arg.field_type().not_null) {
@@ -65,8 +66,8 @@ impl<'a> NestedLoops<'a> {
         registry::connect(self.eval, "or", vec![equality.clone(), is_null]).ok()
     }
 
-    /// Returns the probe with which `join` becomes an Apply, and allocates its slots. The caller plans the joins
-    /// in it and passes it to [`Self::finish_apply`].
+    /// Returns the probe with which `join` becomes an Apply, and allocates its slots. The caller plans the
+    /// joins in it and passes it to [`Self::finish_apply`].
     pub fn begin_apply(&mut self, join: &LogicalJoin) -> Option<Probe> {
         let Probe { plan, bindings } = self.probe(join.kind, &join.right, &join.filter)?;
         *self.next_slot += bindings.len();

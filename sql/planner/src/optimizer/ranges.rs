@@ -28,7 +28,8 @@ pub struct KeyColumn {
     pub desc: bool,
     /// The tokens that the key holds instead of the column's value, if any.
     pub inverted: Option<InvertedPart>,
-    /// Whether this is a column of the handle that the index before it also contains.
+    /// Whether this is a column of the handle that is also one of the index's own columns, and so occurs
+    /// twice in the key.
     pub repeated: bool,
 }
 
@@ -48,8 +49,9 @@ pub struct KeyMatch {
     pub used: Vec<usize>,
 }
 
-/// Maximum number of ranges from IN lists on several key columns, whose sizes multiply. From the column that
-/// would exceed it, conditions are evaluated as filters instead.
+/// Maximum number of ranges from IN lists on several key columns, whose sizes multiply. Lists of 100 and 100
+/// values give 10,000 ranges. With 100 and 101 values, only the first list gives ranges, and the second is a
+/// filter.
 const COMBINED_RANGES_MAX: usize = 10_000;
 
 /// Maximum number of ranges from the branches of a disjunction over several key columns.
@@ -140,8 +142,8 @@ struct Branches {
     exact: bool,
 }
 
-/// Matches each branch of the first disjunction over several key columns, such as a row comparison or a row IN
-/// list. Returns `None` if their ranges exceed `budget`.
+/// Matches each branch of the first disjunction over several key columns, such as a row comparison or a row
+/// IN list. Returns `None` if their ranges exceed `budget`.
 fn match_branches(
     columns: &[KeyColumn],
     filters: &[&Expr],
@@ -248,7 +250,8 @@ impl ColumnMatch {
     }
 }
 
-/// Returns the conditions that hold for a column if `filter` is true, or if it is false and `negated` is set.
+/// Returns the conditions that hold for a column when `filter` is true. If `negated` is set, returns the
+/// conditions that hold when `filter` is false.
 fn condition_on(filter: &Expr, negated: bool, column: &KeyColumn) -> Option<ColumnMatch> {
     let id = column.id?;
     let is_column = |expr: &Expr| matches!(expr, Expr::Column { index, .. } if *index == id);
@@ -374,8 +377,8 @@ enum KeyForm {
     Text,
     /// The text of an ENUM in which several numbers have the same text.
     AmbiguousText,
-    /// The bytes of a UTF-8 string, as in `c = BINARY 'a'` or under a `_bin` collation. Equal bytes are equal under
-    /// any collation.
+    /// The bytes of a UTF-8 string, as in `c = BINARY 'a'` or under a `_bin` collation. Equal bytes are equal
+    /// under any collation.
     Bytes,
     /// Like `Bytes`, if the comparison ignores trailing spaces and the key does not.
     PaddedBytes,
@@ -511,8 +514,9 @@ fn negate(op: RangeOp) -> Option<RangeOp> {
 }
 
 /// Returns the other side of an equality with a key column, if its values can be looked up in the key. If
-/// `allows_inexact` is set, a lookup may also find rows that fail the equality: the key may hold only a prefix,
-/// or the column may be converted to another type, as when a number or an ENUM is compared with a string.
+/// `allows_inexact` is set, a lookup may also find rows that fail the equality: the key may hold only a
+/// prefix, or the column may be converted to another type, as when a number or an ENUM is compared with a
+/// string.
 pub fn lookup_value<'e>(condition: &'e Expr, column: &KeyColumn, allows_inexact: bool) -> Option<&'e Expr> {
     let id = column.id?;
     let Expr::Call(call) = condition else { return None };

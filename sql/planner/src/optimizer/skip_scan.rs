@@ -2,8 +2,8 @@
 //!
 //! - A *skip scan* reads the ranges of the following key columns for each prefix. It serves conditions on the
 //!   later columns of a key whose first columns have few values.
-//! - A *loose index scan* reads only the first or last row of each prefix. It serves DISTINCT, GROUP BY, MIN and
-//!   MAX over key columns.
+//! - A *loose index scan* reads only the first or last row of each prefix. It serves DISTINCT, GROUP BY, MIN
+//!   and MAX over key columns.
 //!
 //! Both keep all filters and the aggregate above them, so reading more rows than necessary is harmless. As in
 //! MySQL, the key must cover the query.
@@ -119,8 +119,8 @@ struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Builds the skip scan over the first `prefix_len` columns, if the next one has a condition that the key's
-    /// own ranges cannot use.
+    /// Builds the skip scan over the first `prefix_len` columns, if the next one has a condition that the
+    /// key's own ranges cannot use.
     fn skip_scan(&self, prefix_len: usize) -> Option<AccessPath> {
         let suffix = match_key(&self.columns[prefix_len..], &self.scan.filters);
         if suffix.conditions.is_full()

@@ -266,7 +266,8 @@ pub struct DeletePlan<P = PhysicalPlan> {
     pub expired: Option<Arc<ExpiredRows>>,
 }
 
-/// Rows that a scan has found expired. They are given by key, since SQL has no name for a row without a primary key.
+/// Rows that a scan has found expired. They are given by key, since SQL has no name for a row without a
+/// primary key.
 #[derive(Debug)]
 pub struct ExpiredRows {
     pub table: TableId,

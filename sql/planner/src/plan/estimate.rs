@@ -15,14 +15,15 @@ const FACTOR_MAX: f64 = 3.0;
 /// Estimates below this number of rows count as equal.
 const ROWS_MIN: f64 = 10.0;
 
-/// The size of a scanned table, and the estimates of those of its filters that vary between executions.
+/// The size of a scanned table, and the estimates for its filters whose values vary between executions.
 #[derive(Debug, Clone)]
 pub struct ScanEstimate {
     pub table: Arc<TableInfo>,
     table_rows: f64,
     /// The table offsets of the columns in `conditions`.
     offsets: Vec<(ColumnId, usize)>,
-    /// The filters on the same columns, or all filters, and the number of rows that pass them.
+    /// Groups of filters, each with the number of rows that pass it. A group holds either the filters on the
+    /// same columns, or all filters.
     conditions: Vec<(Vec<Expr>, f64)>,
 }
 
@@ -54,7 +55,8 @@ impl ScanEstimate {
             estimate.offsets.extend(group[0].0.iter().filter_map(|id| Some((*id, scan.offset_of(*id)?))));
             groups.push(group.iter().map(|(_, filter)| Expr::clone(filter)).collect());
         }
-        // With correlated columns, the joint estimate can change although that of each column does not.
+        // With correlated columns, the joint estimate can change even if the estimate for each column does
+        // not.
         if groups.len() > 1 {
             groups.push(scan.filters.clone());
         }
@@ -72,7 +74,8 @@ impl ScanEstimate {
         stats.rows * selectivity::estimate(stats, &self.table, &offset_of, filters, eval)
     }
 
-    /// Returns whether the estimates are similar for the table's current statistics and this execution's values.
+    /// Returns whether the estimates are similar for the table's current statistics and this execution's
+    /// values.
     pub fn holds(&self, stats: &TableStats, eval: &EvalContext) -> bool {
         are_similar(self.table_rows, stats.rows)
             && self

@@ -97,7 +97,8 @@ impl Format {
     }
 }
 
-/// Output that counts against the memory quota as it grows. Indentation makes it quadratic in a plan's height.
+/// Output that counts against the memory quota as it grows. Indentation makes it quadratic in a plan's
+/// height.
 #[derive(Default)]
 struct ChargedText {
     text: String,

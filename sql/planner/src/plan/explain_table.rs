@@ -1,8 +1,8 @@
 //! MySQL's tabular EXPLAIN format (`FORMAT=TRADITIONAL`): one row per table, grouped by query block.
 //!
-//! A physical plan has no query blocks, so they are derived from its shape. Each subquery and each further branch
-//! of a union is a block, and so is a join input that sorts, aggregates or limits its rows (a derived table).
-//! See "EXPLAIN Output Format" in the MySQL manual.
+//! A physical plan has no query blocks, so they are derived from its shape. Each subquery and each further
+//! branch of a union is a block, and so is a join input that sorts, aggregates or limits its rows (a derived
+//! table). See "EXPLAIN Output Format" in the MySQL manual.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -18,7 +18,7 @@ use super::physical::{HashJoin, IndexLookup, PhysicalCteRead, PointKey, TableAcc
 use super::range::{AccessConditions, RangeExpr, RangeOp, SkipRows};
 use super::{ApplyKind, OutputColumn, PhysicalNode, PhysicalPlan, Plan, PlanBody, SubqueryTiming};
 
-/// The work of describing one plan node.
+/// The work of describing one plan node, in the units that checkpoints count.
 const NODE_STEPS: usize = 100;
 
 /// Returns the titles and types of the result columns.
@@ -512,8 +512,8 @@ impl<'p> TableBuilder<'p> {
         }
     }
 
-    /// Returns the key parts that the conditions restrict, or all parts for a full scan. The key of a secondary
-    /// index continues with the primary key.
+    /// Returns the key parts that the conditions restrict, or all parts for a full scan. The key of a
+    /// secondary index continues with the primary key.
     fn used_parts<'t>(
         &self,
         table: &'t TableInfo,

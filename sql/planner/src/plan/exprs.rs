@@ -279,17 +279,18 @@ pub fn varies_except(expr: &Expr, is_exempt: &dyn Fn(&Call) -> bool) -> bool {
     })
 }
 
-/// Returns whether an expression varies for another reason than its calls of stored functions.
+/// Returns whether an expression [`varies`] for any reason other than its calls of stored functions.
 pub fn varies_by_itself(expr: &Expr) -> bool {
     varies_except(expr, &|_| true)
 }
 
-/// Returns whether a plan is volatile for another reason than its calls of stored functions.
+/// Returns whether a plan is volatile for any reason other than its calls of stored functions.
 pub fn is_volatile_by_itself(plan: &LogicalPlan) -> bool {
     any_expr(plan, &varies_by_itself)
 }
 
-/// Returns whether a derived table or CTE is volatile, apart from the stored functions that MySQL merges into its parent.
+/// Returns whether a derived table or CTE is volatile, apart from the stored functions that MySQL merges into
+/// its parent.
 pub fn is_volatile_when_merged(plan: &LogicalPlan) -> bool {
     any_expr(plan, &|expr| varies_except(expr, &|call| call.is_merged))
 }
@@ -299,8 +300,8 @@ pub fn is_volatile(plan: &LogicalPlan) -> bool {
     any_expr(plan, &varies)
 }
 
-/// Limits the plan of an EXISTS to one row without columns, so that it need not read or lock more than an index
-/// entry.
+/// Limits the plan of an EXISTS to one row without columns, so that it need not read or lock more than an
+/// index entry.
 pub fn first_row(plan: LogicalPlan) -> LogicalPlan {
     let input = LogicalPlan::Project { input: Box::new(plan), exprs: Vec::new(), schema: Schema::empty() };
     LogicalPlan::Limit { input: Box::new(input), limit: LimitClause::first(Expr::int(1)) }

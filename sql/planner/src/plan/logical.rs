@@ -437,8 +437,9 @@ impl LimitClause {
         Some(number(self.count.as_ref()?, self.peeked.1) + offset)
     }
 
-    /// Returns a limit without an offset that lets through all rows that this one consumes. Returns `None` if there
-    /// is no count, or the sum might be invalid.
+    /// Returns a limit without an offset that lets through all rows that this limit consumes: `LIMIT 15` for
+    /// `LIMIT 10 OFFSET 5`. Returns `None` if there is no count, or if the sum of count and offset might be
+    /// invalid.
     pub fn without_offset(&self) -> Option<LimitClause> {
         let count = self.count.as_ref()?;
         let number = |expr: &Expr| match expr {
@@ -465,8 +466,8 @@ impl LimitClause {
     }
 }
 
-/// Returns whether a number in a LIMIT clause is a slot of a generic plan, whose value is positive and far from
-/// overflowing. Unlike a parameter, it cannot be NULL.
+/// Returns whether a number in a LIMIT clause is a slot of a generic plan, whose value is positive and far
+/// from overflowing. Unlike a parameter, it cannot be NULL.
 fn is_limit_slot(number: &Expr) -> bool {
     matches!(number, Expr::Param { field_type, .. } if field_type.not_null)
 }

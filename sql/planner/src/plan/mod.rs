@@ -42,18 +42,19 @@ pub struct Plan {
     /// The LIMIT of a query with SQL_CALC_FOUND_ROWS. It is applied to the result, so that all rows can be
     /// counted.
     pub found_rows_limit: Option<logical::LimitClause>,
-    /// The subqueries that are not Apply nodes or joins. Those that run before the body do so in this order.
+    /// The subqueries that are not Apply nodes or joins. The subqueries that run before the body run in this
+    /// order.
     pub subqueries: Vec<SubqueryPlan>,
-    /// The parameter (`?`) types that the plan was built for. The slots of a generic plan follow them, and
-    /// then those of `subqueries`.
+    /// The parameter (`?`) types that the plan was built for. Slots are numbered in this order: these
+    /// parameters, the slots of a generic plan, the slots of `subqueries`.
     pub params: Vec<FieldType>,
     /// The type of each parameter, if its context determines one. Empty unless the plan was built without
     /// parameter values, to prepare the statement.
     pub derived_params: Vec<Option<DerivedParam>>,
     /// The row estimates that the plan was chosen for. Empty if it reads all of its tables by key.
     pub estimates: Vec<estimate::ScanEstimate>,
-    /// The parameters in LIMIT clauses that are variables of a stored program, each with the values for which the plan
-    /// is valid.
+    /// The parameters in LIMIT clauses that are variables of a stored program, each with the values for which
+    /// the plan is valid.
     pub limit_variables: Vec<(usize, RangeInclusive<u64>)>,
     /// Whether the plan was built with the hints of a plan binding.
     pub from_binding: bool,
@@ -85,8 +86,8 @@ impl DerivedParam {
 pub struct PlanProperties {
     /// The plan inserts, updates or deletes rows.
     pub writes: bool,
-    /// The plan has a locking clause, or is not DML and locks implicitly: under SERIALIZABLE, or in a subquery
-    /// of SET or DO.
+    /// The plan has a locking clause, or is not DML and locks implicitly: under SERIALIZABLE, or in a
+    /// subquery of SET or DO.
     pub locks_rows: bool,
     /// The lock on tables that the statement only reads and that no locking clause names.
     pub implicit_lock: Option<logical::LockClause>,
@@ -257,9 +258,10 @@ pub struct FullTextSearch {
     pub mode: SearchMode,
     /// The `LogicalScan::reference` of the table.
     pub reference: usize,
-    /// The lock of that scan, which the optimizer fills in. A search must see the same versions as its scan.
+    /// The lock of the table's scan, which the optimizer fills in. A search must see the same versions as its
+    /// scan.
     pub lock: Option<logical::LockClause>,
-    /// The time at which that scan reads, if it is a past one.
+    /// The past time at which the table's scan reads, or `None` for the present.
     pub as_of: Option<Arc<AsOf>>,
 }
 
@@ -294,7 +296,8 @@ pub enum ApplyKind {
 }
 
 impl Plan {
-    /// Returns whether the plan is valid for the values that the variables in its LIMIT clauses have in `params`.
+    /// Returns whether the plan is valid for the values that the variables in its LIMIT clauses have in
+    /// `params`.
     pub fn accepts_limits(&self, params: &[Datum]) -> bool {
         self.limit_variables.iter().all(|(index, range)| {
             params.get(*index).and_then(Datum::as_u64).is_some_and(|value| range.contains(&value))
@@ -330,8 +333,8 @@ impl Plan {
         }
     }
 
-    /// Returns the subqueries that the statement has in its text, without the strings of full-text searches and the
-    /// constants that stored functions compute.
+    /// Returns the subqueries that the statement has in its text, without the strings of full-text searches
+    /// and the constants that stored functions compute.
     pub fn written_subqueries(&self) -> impl Iterator<Item = &SubqueryPlan> {
         self.subqueries.iter().filter(|subquery| match (&subquery.timing, &subquery.plan.node) {
             (SubqueryTiming::Search(_), _) => false,

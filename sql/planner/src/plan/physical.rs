@@ -182,8 +182,8 @@ pub struct IndexLookup {
     pub scanned: f64,
 }
 
-/// A search of a vector index, below a TopN by distance. Returns, in any order, a few more rows than the TopN needs:
-/// those that pass the filter and are approximately the nearest.
+/// A search of a vector index, below a TopN by distance. Returns, in any order, a few more rows than the TopN
+/// needs: those that pass the filter and are approximately the nearest.
 #[derive(Debug, Clone)]
 pub struct VectorSearch {
     pub access: TableAccess,
@@ -193,7 +193,8 @@ pub struct VectorSearch {
     pub filter: Vec<Expr>,
     /// The limit of the TopN.
     pub limit: LimitClause,
-    /// The reader of all rows that pass the filter, which runs if the index is of no help. It is not an input.
+    /// The reader of all rows that pass the filter, which runs if the index is of no help. It does not count
+    /// as an input of this node.
     pub exact: Box<PhysicalPlan>,
 }
 

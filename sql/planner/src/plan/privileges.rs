@@ -11,20 +11,21 @@ use super::TableUse;
 /// `FOR UPDATE` needs one of these privileges.
 const LOCK_PRIVILEGES: Privileges = Privileges::UPDATE.or(Privileges::DELETE).or(Privileges::LOCK_TABLES);
 
-/// Returns whether access to a table needs privileges. A session's temporary tables need none, except for its
-/// private copies of the `mysql` tables, which it gets without creating them.
+/// Returns whether access to a table needs privileges. A session's temporary tables need none. The exception
+/// is the session's private copies of the `mysql` tables, because it gets those copies without creating them.
 pub fn needs_privileges(db: &str, table: &TableInfo) -> bool {
     !table.id.is_temporary() || db.eq_ignore_ascii_case("mysql")
 }
 
-/// Returns the privileges of the definer of a view or program, which has none if it does not exist.
+/// Returns the privileges of the definer of a view or program. A definer that does not exist has no
+/// privileges.
 pub fn definer_access((user, host): &(String, String), accounts: &AccountSet) -> SecurityContext {
     let name = AccountName::new(user, host);
     accounts.security_context(accounts.resolve_definer(&name).map_or(&name, |account| &account.name))
 }
 
-/// Returns the tables of `schema` that have the ID or any of the rows of an earlier definition. There can be several after
-/// EXCHANGE PARTITION, and they repeat.
+/// Returns the tables of `schema` that have the ID of an earlier definition, or hold any of its rows. After
+/// EXCHANGE PARTITION there can be several such tables. A table may be returned more than once.
 fn present_tables<'a>(
     earlier: &TableInfo,
     schema: &'a InfoSchema,
@@ -32,8 +33,9 @@ fn present_tables<'a>(
     std::iter::once(earlier.id).chain(earlier.physical_ids()).filter_map(|id| schema.owner_of(id))
 }
 
-/// Checks that `columns` of an earlier definition of a table may be read under the names that they and the table have in
-/// `schema`, if it is still there. Otherwise, its old rows would be readable after it was renamed out of the account's reach.
+/// Checks that the account may read `columns` of an earlier definition of a table under the current names of
+/// the table and its columns, if the table still exists. Without this check, an account with SELECT on `t`
+/// could still read the old rows after `RENAME TABLE t TO secret`.
 ///
 /// # Errors
 ///

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::explain_tree::ExplainStep;
 
-/// The work of building the members for one step.
+/// The work of building the JSON members for one step, in the units that checkpoints count.
 const BLOCK_STEPS: usize = 100;
 
 fn text<'s>(step: &'s ExplainStep, name: &str) -> &'s str {
@@ -107,8 +107,8 @@ fn content(step: &ExplainStep, selects: &mut u64) -> Map<String, Value> {
     members
 }
 
-/// Appends the tables of a join in read order, and the subqueries of its inputs. `condition` is the filter on the
-/// step's rows.
+/// Appends the tables of a join in read order, and the subqueries of its inputs. `condition` is the filter on
+/// the step's rows.
 fn add_tables<'s>(
     step: &'s ExplainStep,
     condition: Option<&str>,
@@ -157,7 +157,8 @@ fn add_tables<'s>(
             if let Some(condition) = condition {
                 table["attached_condition"] = condition.into();
             }
-            // The input of a table is the common table expression that it reads. Its plan is listed only once.
+            // The input of a table is the common table expression that it reads. Its plan is listed only
+            // once.
             if let Some(plan) = inputs.next().filter(|cte| !cte.inputs.is_empty()) {
                 table["materialized_from_subquery"] = materialization(plan, selects);
             }

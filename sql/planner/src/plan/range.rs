@@ -66,8 +66,8 @@ pub enum RangeExpr {
         pattern: Expr,
         escape: Option<char>,
     },
-    /// A string followed by any number of spaces, in a key whose collation is NO PAD. The range holds all strings
-    /// that start with it.
+    /// A string followed by any number of spaces, in a key whose collation is NO PAD. The range holds all
+    /// strings that start with it.
     Padded(Expr),
     /// A condition on the geometries of a SPATIAL index.
     Near(Box<Proximity>),

@@ -59,7 +59,8 @@ pub struct Schema {
 /// Maximum number of columns for a linear search; wider schemas use a map.
 const LINEAR_SEARCH_COLUMNS_MAX: usize = 16;
 
-/// Declared length of a row's strings above which it says too little about their actual size.
+/// Maximum declared length of a row's strings that is useful as an estimate. A longer declaration says too
+/// little about their actual size.
 const DECLARED_BYTES_MAX: usize = 256 << 10;
 
 /// A shared reference to a [`Schema`].
@@ -114,8 +115,9 @@ impl Schema {
         Arc::new(Schema::default())
     }
 
-    /// Returns the declared length of a row's strings, or `None` if rows can be very wide, as with LONGTEXT or JSON.
-    /// DataFusion's joins need it, because they fix the number of rows per batch before they have seen any.
+    /// Returns the declared length of a row's strings, or `None` if rows can be very wide, as with LONGTEXT
+    /// or JSON. DataFusion's joins need it, because they fix the number of rows per batch before they have
+    /// seen any.
     pub fn declared_row_bytes(&self) -> Option<usize> {
         let bytes = |column: &OutputColumn| match column.ty.family() {
             Family::String => Some(column.ty.flen as usize),

@@ -81,8 +81,8 @@ pub(in crate::binder) fn bind_insert(
     })
 }
 
-/// Resolves the target of an insert: a table, or the base table of a view. Reserves the first column ids
-/// for the table's columns by offset, and the following ones for the new row.
+/// Resolves the target of an insert: a table, or the base table of a view. For a table of n columns, the
+/// column ids `0..n` are reserved for the existing row and `n..2n` for the new row, both by offset.
 pub(super) fn insert_target(
     binder: &mut Binder<'_>,
     name: &ast::ObjectName,

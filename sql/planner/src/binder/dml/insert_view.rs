@@ -15,8 +15,7 @@ use crate::binder::scope::{ScopeColumn, names_equal};
 use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
 use crate::plan::logical::LogicalPlan;
 
-/// Resolves the base table of an INSERT into a view. `listed` is the column list; `None` means all
-/// columns.
+/// Resolves the base table of an INSERT into a view. A `column_list` of `None` means all columns.
 pub(super) fn bind_insert_view(
     binder: &mut Binder<'_>,
     name: &ast::ObjectName,

@@ -27,7 +27,7 @@ pub(in crate::binder) struct ViewTargets {
     views: Vec<TargetView>,
     /// View columns that are computed rather than base table columns.
     computed: Vec<ColumnId>,
-    /// View columns that only add a COLLATE clause to a column, each with that column.
+    /// View columns of the form `column COLLATE name`, each with the underlying column.
     collated: Vec<(ColumnId, ColumnId)>,
     /// The WHERE and ON conditions of the view being bound.
     conditions: Vec<ViewCondition>,
@@ -73,8 +73,8 @@ impl ViewTargets {
         outer
     }
 
-    /// Ends a view. Its conditions become checks if it has a CHECK OPTION, or if an enclosing view has a cascaded
-    /// CHECK OPTION. Returns the row keys of its base tables.
+    /// Ends a view. Its conditions become checks if it has a CHECK OPTION, or if an enclosing view has a
+    /// cascaded CHECK OPTION. Returns the row keys of its base tables.
     pub fn leave_view(&mut self, view: &ViewInfo, outer: OuterTargetState) -> Vec<ColumnId> {
         self.cascades = outer.cascades;
         let conditions = std::mem::replace(&mut self.conditions, outer.conditions);
@@ -102,7 +102,8 @@ impl ViewTargets {
         self.views.pop()
     }
 
-    /// Records a view column that is an expression. `collated` is the operand if that is `column COLLATE name`.
+    /// Records a view column that is an expression. `collated` is the operand if that is
+    /// `column COLLATE name`.
     pub fn add_expression_column(&mut self, column: ColumnId, collated: Option<ColumnId>) {
         let base = collated.map(|id| self.assigned_column(id));
         match base.filter(|base| !self.is_computed(*base)) {
@@ -167,8 +168,9 @@ impl ViewTargets {
         }
     }
 
-    /// Applies `updatable_views_with_limit` to an UPDATE or DELETE with LIMIT that changes the scan `target`. A view
-    /// identifies the rows only if it has all columns of the table, or of a unique key that cannot be NULL.
+    /// Applies `updatable_views_with_limit` to an UPDATE or DELETE with LIMIT that changes the scan `target`.
+    /// A view identifies its rows only if it selects all columns of the table, or all columns of a unique key
+    /// that cannot be NULL.
     pub fn check_view_key(
         &self,
         ctx: BindContext<'_>,

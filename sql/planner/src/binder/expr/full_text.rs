@@ -1,7 +1,7 @@
 //! Binding of `MATCH … AGAINST`.
 //!
-//! The search string becomes a subquery with the timing [`SubqueryTiming::Search`], and the expression becomes a
-//! call that scores the columns. Equal searches of one table reference share a subquery.
+//! The search string becomes a subquery with the timing [`SubqueryTiming::Search`], and the expression
+//! becomes a call that scores the columns. Equal searches of one table reference share a subquery.
 
 use std::sync::Arc;
 

@@ -333,7 +333,8 @@ impl Binder<'_> {
         let value = self.bind_expr(expr, names)?;
         let low = self.bind_expr(low, names)?;
         let high = self.bind_expr(high, names)?;
-        // An index of an ENUM or SET is not in the order of its text, so only an equality can use it.
+        // An index on an ENUM or SET is not in the order of the text, so only an equality can use it.
+        // `e BETWEEN 'a' AND 'a'` therefore becomes `e = 'a'`.
         let is_one_member =
             value.field_type().family() == Family::Enum && matches!(low, Expr::Literal { .. }) && low == high;
         let test = if is_one_member {
@@ -520,8 +521,8 @@ impl Binder<'_> {
     }
 }
 
-/// Makes the result of one of the [`INTEGER_PREDICATES`] convert to a JSON boolean. In a table definition it remains a
-/// number, which is what existing rows and indexes hold.
+/// Marks a call of one of the [`INTEGER_PREDICATES`], so that its result converts to a JSON boolean. In a
+/// table definition the result remains a number, because existing rows and indexes hold numbers.
 fn mark_json_boolean(mode: BindMode<'_>, mut value: Expr) -> Expr {
     if let Expr::Call(call) = &mut value
         && INTEGER_PREDICATES.contains(&call.func.name)

@@ -1,7 +1,7 @@
 //! Index keys that stored functions compute.
 //!
-//! A call of a stored function is evaluated row by row, above the scans and joins. A deterministic value that is compared
-//! with a column is computed earlier, so that it can be looked up:
+//! A call of a stored function is evaluated row by row, above the scans and joins. A deterministic value that
+//! is compared with a column is computed earlier, so that it can be looked up:
 //!
 //! | The value depends on | It is computed |
 //! |---|---|
@@ -31,12 +31,14 @@ use crate::plan::logical::{JoinKind, LogicalJoin, LogicalPlan};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{SubqueryKind, SubqueryTiming};
 
-/// Maximum number of operands of a comparison whose keys are computed below a join. Each may add a projection.
+/// Maximum number of operands of a comparison whose keys are computed below a join. Each may add a
+/// projection.
 const JOIN_OPERANDS_MAX: usize = 3;
 /// Maximum number of constant conditions that guard a key.
 const GUARDS_MAX: usize = 32;
 
-/// The place of an expression in a comparison of an indexed column with something that may call stored functions.
+/// The place of an expression in a comparison of an indexed column with something that may call stored
+/// functions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::binder) enum SearchRole {
     None,
@@ -46,14 +48,16 @@ pub(in crate::binder) enum SearchRole {
 }
 
 impl Binder<'_> {
-    /// Binds the left operand of IN, ANY or ALL. Where a condition always needs them, the values of deterministic
-    /// functions are computed before the subquery, which can then be joined or searched by them.
+    /// Binds the left operand of IN, ANY or ALL. If a condition always needs the value of a deterministic
+    /// stored function, that value is computed before the subquery, so that the subquery can be joined or
+    /// searched by it.
     pub(in crate::binder) fn bind_searched_row(
         &mut self,
         row: &ast::Expr,
         names: &mut ExprScope<'_>,
     ) -> Result<Vec<Expr>> {
-        // The condition of a modified view is also a check of single rows, whose subqueries cannot depend on each other.
+        // The condition of a modified view is also a check of single rows, whose subqueries cannot depend on
+        // each other.
         if names.clause != Clause::Where
             || names.in_branch
             || names.search_role != SearchRole::None
@@ -108,7 +112,7 @@ fn is_search(ctx: BindContext<'_>, expr: &ast::Expr, names: &ExprScope<'_>) -> b
         && expr.children().into_iter().any(|operand| may_be_indexed(ctx, operand, names))
 }
 
-/// Returns whether an operand is a column, or a row with one, that is not known to lack an index.
+/// Returns whether an operand is a column that may have an index, or a row that contains such a column.
 fn may_be_indexed(ctx: BindContext<'_>, operand: &ast::Expr, names: &ExprScope<'_>) -> bool {
     let name = match operand {
         ast::Expr::Row(parts) => return parts.iter().any(|part| may_be_indexed(ctx, part, names)),
@@ -126,7 +130,8 @@ fn may_be_indexed(ctx: BindContext<'_>, operand: &ast::Expr, names: &ExprScope<'
     })
 }
 
-/// Replaces a constant that calls stored functions by a parameter. Calls in its own branches remain lazy.
+/// Replaces a constant that calls stored functions by a parameter, which is computed before the statement. A
+/// call in a branch of the constant still runs only if that branch is taken.
 pub(super) fn compute_ahead(
     ids: &mut IdAllocator,
     subqueries: &mut Subqueries,
@@ -140,8 +145,9 @@ pub(super) fn compute_ahead(
     }
 }
 
-/// Keeps the functions in the conjuncts of WHERE or ON from being called ahead if a constant makes their value
-/// irrelevant, as in `? IS NULL OR id = f(?)`. They may fail for just those arguments.
+/// Prevents early calls of the stored functions in WHERE or ON when a constant makes their value irrelevant.
+/// In `? IS NULL OR id = f(?)`, `f` must not run if the parameter is NULL, because it may fail for just that
+/// argument.
 pub(in crate::binder) fn guard_keys(
     eval: &EvalContext,
     subqueries: &mut Subqueries,
@@ -166,7 +172,8 @@ pub(in crate::binder) fn guard_keys(
     Ok(())
 }
 
-/// Adds the key slots in the operands of AND or OR to `keys`, each with the constants that are true if it matters.
+/// Adds the key slots in the operands of AND or OR to `keys`. Each slot comes with its guards: the constant
+/// conditions that must all be true for the key's value to matter.
 fn find_guards(
     eval: &EvalContext,
     subqueries: &Subqueries,
@@ -203,7 +210,8 @@ fn find_guards(
     Ok(())
 }
 
-/// Returns whether a value that stored functions compute from columns may be computed ahead of its comparison.
+/// Returns whether a value that stored functions compute from columns may be computed ahead of its
+/// comparison.
 fn is_computed_key(ctx: BindContext<'_>, routines: &Routines, value: &Expr) -> bool {
     !routines.is_empty()
         && value.runs_subquery()
@@ -212,7 +220,8 @@ fn is_computed_key(ctx: BindContext<'_>, routines: &Routines, value: &Expr) -> b
         && !routines.may_write(ctx)
 }
 
-/// Moves the keys that stored functions compute out of the `predicates` of WHERE, into the plan of its FROM clause.
+/// Moves the keys that stored functions compute out of the `predicates` of WHERE, into the plan of its FROM
+/// clause.
 pub(in crate::binder) fn compute_join_keys(
     ctx: BindContext<'_>,
     routines: &Routines,
@@ -225,7 +234,7 @@ pub(in crate::binder) fn compute_join_keys(
         return plan;
     }
     let mut outer_keys = Vec::new();
-    // A predicate that is not pushed down may guard the calls in those that follow it.
+    // A predicate that is not pushed down may guard the calls in the predicates that follow it.
     for predicate in predicates {
         if predicate.columns().iter().any(|id| applies.iter().any(|apply| apply.output.id == *id)) {
             break;
@@ -250,7 +259,8 @@ pub(in crate::binder) fn compute_join_keys(
     LogicalPlan::Join(join)
 }
 
-/// Replaces the computed keys of a comparison by columns of `plan`, or of `outer_keys` if they read none of it.
+/// Replaces the computed keys of a comparison by new columns of `plan`. A key that reads no column of `plan`
+/// is added to `outer_keys` instead.
 fn compute_operands(
     ctx: BindContext<'_>,
     routines: &Routines,
@@ -301,8 +311,8 @@ fn columns_in(expr: &Expr, plan: &LogicalPlan) -> Vec<ColumnId> {
     expr.columns().into_iter().filter(|id| plan.schema().contains(*id)).collect()
 }
 
-/// Computes `key` above the smallest part of a join that has its `sources` and is not padded with NULLs. Returns false,
-/// and does nothing, if that part also has one of the `searched` columns.
+/// Computes `key` above the smallest part of a join that has its `sources` and is not padded with NULLs.
+/// Returns false, and does nothing, if that part also has one of the `searched` columns.
 fn append_to_side(
     plan: &mut LogicalPlan,
     key: (Expr, OutputColumn),

@@ -82,7 +82,8 @@ pub(super) fn bind_stored_function(
         binder.routines.add_inlined(used);
         return Ok(inlined::call(body, &routine.name, result));
     }
-    // MySQL keeps the constants of a condition, except that UPDATE and DELETE evaluate theirs for each row.
+    // MySQL evaluates a constant call in a condition once and keeps the result, except in the conditions of
+    // UPDATE and DELETE themselves, where it evaluates the call for each row.
     let is_kept = matches!(names.clause, Clause::Where | Clause::On | Clause::Having)
         && (!binder.mode.is_dml || binder.nesting.query_depth() > 0 || names.search_role != SearchRole::None);
     let is_constant = info.deterministic && args.iter().all(|arg| arg.columns().is_empty() && !varies(arg));
@@ -99,7 +100,8 @@ pub(super) fn bind_stored_function(
     })
 }
 
-/// Returns the value of a function that consists of `RETURN expr`, if evaluating that in place is equivalent.
+/// Returns the bound `expr` of a function whose body is `RETURN expr`, if evaluating `expr` in place of the
+/// call gives the same result.
 fn inline(ctx: BindContext<'_>, routine: &StoredProgram, args: &[Expr]) -> Option<Expr> {
     if !ctx.allows(FastPath::InlinedFunctions)
         || routine.body.len() > INLINED_BODY_BYTES_MAX
@@ -131,7 +133,8 @@ fn inline(ctx: BindContext<'_>, routine: &StoredProgram, args: &[Expr]) -> Optio
     is_equivalent.then_some(bound)
 }
 
-/// Returns an argument as a value of type `to`, if it may be evaluated any number of times and converts exactly.
+/// Returns an argument as a value of type `to`, if it may be evaluated any number of times and converts
+/// exactly.
 fn lossless_argument(eval: &EvalContext, arg: &Expr, to: &FieldType) -> Option<Expr> {
     let from = arg.field_type();
     match arg {

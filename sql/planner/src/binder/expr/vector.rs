@@ -10,8 +10,9 @@ use crate::context::BindContext;
 use crate::optimizer::distance_function;
 use crate::plan::PlanProperties;
 
-/// Returns whether a call is `DISTANCE(a, b, metric)`. MySQL's community server does not reserve that name, so a
-/// stored function takes precedence. Records that the plan depends on its absence.
+/// Returns whether a call is the built-in `DISTANCE(a, b, metric)`. MySQL's community server does not reserve
+/// that name, so a stored function takes precedence. Records that the plan is valid only while no such stored
+/// function exists.
 pub(in crate::binder) fn is_vector_distance(
     ctx: BindContext<'_>,
     uses: &UseRecorder,
@@ -27,8 +28,8 @@ pub(in crate::binder) fn is_vector_distance(
     is_built_in
 }
 
-/// If `expr` is a call of `VEC_DISTANCE` whose operands include an indexed column, returns the call that it stands
-/// for, which can be bound without the scope.
+/// If `expr` is a call of `VEC_DISTANCE` on an indexed column, returns a call of that index's distance
+/// function. The new call can be bound without the scope.
 pub(in crate::binder) fn with_indexed_distance(
     uses: &UseRecorder,
     expr: &ast::Expr,
@@ -45,7 +46,8 @@ pub(in crate::binder) fn with_indexed_distance(
     }
 }
 
-/// Returns the function that `VEC_DISTANCE` stands for: that of a vector index on one of its arguments.
+/// Returns the function that `VEC_DISTANCE` stands for: the distance function of a vector index on one of its
+/// arguments.
 pub(super) fn indexed_distance(
     uses: &UseRecorder,
     args: &[Expr],

@@ -1,22 +1,25 @@
-//! Generic plans: plans that serve other literals and parameter values than those they were built for.
+//! Generic plans: plans that can be reused with other literals and parameter values. An *argument* is a part
+//! of the statement's text that may differ between executions: a literal, a list of literals or a comment.
 //!
-//! The meaning of a literal depends on its value: `n = '5'` compares integers and `n = '5x'` compares doubles. A
-//! generic plan therefore does not treat literals as parameters. It is bound with the literals, and afterwards the
-//! converted constants at certain *sites* are replaced by parameter slots:
+//! The meaning of a literal depends on its value: `n = '5'` compares integers and `n = '5x'` compares
+//! doubles. A generic plan therefore does not treat literals as parameters. It is bound with the literals,
+//! and afterwards the converted constants at certain *sites* are replaced by parameter slots:
 //!
-//! - comparisons, BETWEEN, IN, LIKE, FIELD and the functions of two geometries or vectors, except where they may have
-//!   to match a key of GROUP BY or DISTINCT,
+//! - comparisons, BETWEEN, IN, LIKE, FIELD and the functions of two geometries or vectors, except where they
+//!   may have to match a key of GROUP BY or DISTINCT,
 //! - assigned values, and the operands of arithmetic, CASE and a few functions in them,
 //! - the literals that `INSERT … SELECT` selects,
 //! - the search string of `MATCH … AGAINST`.
 //!
-//! Some literals are nearly always the same, and the optimizer can do more with their values. They become sites only
-//! after they were seen to *vary* ([`GenericStatement::generalize`]): the numbers of LIMIT, constant items of the
-//! outermost select list, and the operands of arithmetic, CASE and those few functions outside assigned values.
+//! Some literals are nearly always the same, and the optimizer can do more if it knows their values. These
+//! become sites only after they were seen to *vary* ([`GenericStatement::generalize`]): the numbers of LIMIT,
+//! constant items of the outermost select list, and the operands of arithmetic, CASE and the same few
+//! functions outside assigned values.
 //!
-//! Each execution binds the sites again with its own values ([`Substitution::values`]). The plan applies only if
-//! that yields the same expressions apart from the contents of the slots. The optimizer sees only the slots. All
-//! other literals are *pinned*: the plan applies only to texts in which they are identical.
+//! Each execution binds the sites again with its own values ([`Substitution::values`]). The plan applies only
+//! if each site yields the same expression as before, apart from the contents of the slots. For an integer
+//! column, the plan of `n = '5'` thus serves `n = '7'` but not `n = '5x'`. The optimizer sees only the slots.
+//! All other literals are *pinned*: the plan applies only to texts in which they are identical.
 //!
 //! The rows of `INSERT … VALUES` have no slots. They are bound for each execution, so their number may vary.
 
@@ -58,7 +61,8 @@ pub struct TableLookup {
     pub name: String,
     /// Whether temporary tables were ignored, as they are in a view.
     pub is_in_view: bool,
-    /// Binding fails unless the account has one of these privileges on the table. Empty if it needs none.
+    /// Binding fails unless the account has at least one of these privileges on the table. Empty if no
+    /// privilege is checked.
     pub privileges: Vec<Privileges>,
     /// The name of the database as it was created.
     pub resolved_db: String,
@@ -102,8 +106,8 @@ impl<'a> GenericStatement<'a> {
         Ok(GenericStatement { text, statement, params, is_in_title, rows, varying: None })
     }
 
-    /// Sets the arguments that have differed between executions. They get slots wherever that is possible, and so
-    /// do the parameters of LIMIT clauses. `None` undoes this.
+    /// Sets the arguments that have differed between executions. These arguments, and the parameters of LIMIT
+    /// clauses, get slots wherever that is possible. `None` restores the default.
     pub fn generalize(&mut self, varying: Option<&'a [usize]>) {
         self.varying = varying;
     }
@@ -146,8 +150,8 @@ impl<'a> GenericStatement<'a> {
         ctx.eval.interruptible(|| self.bind(ctx).map(|(_, recording)| recording))
     }
 
-    /// Builds the generic plan. The context's parameters must include the [`Recording::values`], which reserves
-    /// their slots and makes them available to estimates.
+    /// Builds the generic plan. The context's parameters must include the [`Recording::values`], which
+    /// reserves their slots and makes them available to estimates.
     ///
     /// # Errors
     ///

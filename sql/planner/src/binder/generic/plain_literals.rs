@@ -1,7 +1,8 @@
-//! Plain literals: those that go from a statement's text to the slots of a [generic plan](super) without
-//! being bound.
+//! Plain literals: literals that are copied from a statement's text to the slots of a [generic plan](super)
+//! without being bound.
 //!
-//! An integer or an ASCII string needs no conversion if it is assigned, or compared with a column of its own kind.
+//! An integer or an ASCII string needs no conversion if it is assigned, or compared with a column of its own
+//! kind.
 
 use rutile_base::checkpoint::checkpoint;
 use rutile_expr::{EvalContext, Expr};

@@ -30,12 +30,15 @@ use crate::binder::{Binder, ExprScope};
 use crate::context::{BindContext, FastPath};
 use crate::plan::exprs::same_expr;
 
-/// Factor by which a number in a LIMIT clause may differ from the one that the plan was built for.
+/// Factor by which a number in a LIMIT clause may differ from the number that the plan was built for. The
+/// plan for `LIMIT 100` serves limits from 25 to 400.
 const LIMIT_FACTOR_MAX: u64 = 4;
-/// Numbers in a LIMIT clause up to this one count as equal.
+/// Smaller numbers in a LIMIT clause are treated like this number. The plan for `LIMIT 3` thus serves limits
+/// from 2 to 40.
 const LIMIT_SMALL_MAX: u64 = 10;
 
-/// Returns the numbers in a LIMIT clause that can share a slot with `value`, unless it must be a literal.
+/// Returns the numbers in a LIMIT clause that can share a plan with `value`, or `None` if `value` must be a
+/// literal.
 fn limit_slot_range(value: u64, is_offset: bool) -> Option<RangeInclusive<u64>> {
     // The optimizer has rules for OFFSET 0, LIMIT 0 and LIMIT 1.
     let smallest = if is_offset { 1 } else { 2 };
@@ -54,11 +57,13 @@ pub(super) struct RecorderState<'a> {
     pub(super) is_generalized: bool,
     pub(super) steps: Vec<Step>,
     pub(super) values: Vec<Datum>,
-    /// For each argument, whether a step reads it, and whether it was bound outside of steps.
+    /// For each argument, whether a step reads it in each execution.
     pub(super) is_substituted: Vec<bool>,
+    /// For each argument, whether it was bound outside the steps, and so is part of the plan.
     pub(super) is_embedded: Vec<bool>,
     pub(super) lookups: RefCell<Vec<TableLookup>>,
-    /// The column names that follow the text. Literals in other names are pinned.
+    /// The names of result columns that each execution takes from its own text. A literal in any other name
+    /// is pinned.
     pub(super) titles: Vec<Title>,
     /// The arguments that `INSERT … SELECT` stores as they are.
     pub(super) inserted: Vec<usize>,
@@ -130,7 +135,8 @@ impl<'a> Recorder<'a> {
         })
     }
 
-    /// Records that the statement has a derived table, whose column names can affect more than the result's.
+    /// Pins the literals in all column names. The statement has a derived table or a CTE, whose column names
+    /// can affect name resolution as well as the result.
     pub fn pin_titles(&mut self, views: &ViewStack) {
         if let Some(recorder) = self.state.as_mut().filter(|_| !views.in_view()) {
             recorder.titles.clear();
@@ -141,8 +147,8 @@ impl<'a> Recorder<'a> {
         self.state.as_ref().is_some_and(|recorder| recorder.has_values) && !views.in_view()
     }
 
-    /// Returns whether the constant items of a select list can be sites: no other expression is bound with them as
-    /// operands, and they need not match a key of GROUP BY or DISTINCT.
+    /// Returns whether the constant items of a select list can be sites. They can if no other expression
+    /// refers to them, and they need not match a key of GROUP BY or DISTINCT.
     pub fn has_item_sites(
         &self,
         mode: BindMode<'_>,
@@ -172,8 +178,8 @@ impl<'a> Recorder<'a> {
         self.record_site(ctx, facts, Site { keeps_length: true, ..site }).ok()
     }
 
-    /// Binds a site and adds it to the recording. Gives it back if its constants cannot be evaluated in advance
-    /// without an error or a warning.
+    /// Binds a site and adds it to the recording. Returns the site as the error if its constants cannot be
+    /// evaluated in advance without an error or a warning.
     fn record_site(
         &mut self,
         ctx: BindContext<'_>,
@@ -193,12 +199,13 @@ impl<'a> Recorder<'a> {
         if !positions.iter().all(is_whole) {
             return Err(site);
         }
-        // What the site reads of the execution is read again by the next one, so it does not affect the plan.
+        // Every execution binds the site again, so a variable or parameter that the site reads does not tie
+        // the plan to this execution.
         let warnings = eval.warnings.count();
         let was_dependent = eval.state.replace_execution_dependent(false);
         let mut bound = site.bind(text, ctx, &mut recorder.values);
         let has_rows = list.is_some_and(|list| text.shape.arguments[list].kind != ArgumentKind::List);
-        // The rows that pad a list would repeat any warnings of the last one.
+        // A list is padded with copies of its last row, which would repeat that row's warnings.
         if has_rows && bound.as_ref().is_some_and(|bound| !bound.expr.may_raise()) {
             site.pads_rows = true;
             recorder.values.truncate(start);
@@ -250,8 +257,8 @@ impl<'a> Recorder<'a> {
         self.record_site(ctx, facts, Site::new(value.clone(), Vec::new(), Some(column.clone()))).ok()
     }
 
-    /// Returns the first site that computes the same vector distance as `bound`. The optimizer can tell that a
-    /// condition or a column is the sort key only if they have the same slot.
+    /// Returns the first site that computes the same vector distance as `bound`. The optimizer can tell that
+    /// a condition or a column is the sort key only if they have the same slot.
     fn first_equal_distance(&mut self, ctx: BindContext<'_>, bound: &Expr) -> Option<Expr> {
         let name = bound.function_name().filter(|name| is_distance(name))?;
         let calls = self.state.as_ref()?.steps.iter().filter_map(|step| match step {
@@ -271,7 +278,7 @@ impl<'a> Recorder<'a> {
     }
 
     /// Returns whether two expressions are parameters with equal values. If so, the plan is restricted to the
-    /// executions in which they are.
+    /// executions in which those parameters are equal.
     pub fn assume_equal(&mut self, ctx: BindContext<'_>, a: &Expr, b: &Expr) -> bool {
         let Expr::Param { index: a, .. } = a else { return false };
         let Expr::Param { index: b, .. } = b else { return false };
@@ -328,7 +335,8 @@ pub(in crate::binder) fn bind_site(
         return Ok(None);
     }
     let children = expr.children();
-    // Other expressions are matched with the keys of GROUP BY or DISTINCT, and slots would keep them apart.
+    // Outside these places, an expression may have to match a key of GROUP BY or DISTINCT. In
+    // `SELECT a > 1 … GROUP BY a > 1`, two different slots would make the two expressions unequal.
     let is_aggregate_call = |operand: &&E| matches!(operand, E::Function(call) if is_aggregate(&call.name));
     let is_allowed = names.in_assignment
         || names.in_aggregate
@@ -379,8 +387,8 @@ pub(in crate::binder) fn bind_site(
     }
 }
 
-/// Binds the count or the offset of a LIMIT clause. Unless the number gets a slot, the optimizer gets its value as a
-/// literal.
+/// Binds the count or the offset of a LIMIT clause. Unless the number gets a slot, the optimizer gets its
+/// value as a literal.
 pub(in crate::binder) fn bind_limit_number(
     binder: &mut Binder<'_>,
     number: &ast::Expr,
@@ -396,7 +404,8 @@ pub(in crate::binder) fn bind_limit_number(
     if let Some(variables) = binder.params.limit_variables_mut()
         && let ast::Expr::Param(index) = number
     {
-        // A count stays a literal, because this plan is not compared with one that knows it.
+        // The count stays a literal, because a stored program does not compare this plan with a plan that was
+        // optimized for the actual count.
         let may_be_slot = is_offset && matches!(eval.params.get(*index), Some(Datum::Int(_)));
         let range = limit_slot_range(value, is_offset).filter(|_| may_be_slot);
         let slot = range.is_some().then(|| Expr::param(*index, FieldType::bigint().with_not_null(true)));

@@ -42,7 +42,8 @@ pub(super) fn is_value_site(expr: &ast::Expr) -> bool {
 
 /// An expression that is bound again for each execution.
 pub(super) struct Site {
-    /// The syntax tree. Its only columns are named by an index into `operands`.
+    /// The syntax tree, with each operand that is not constant replaced by a column whose name is its index
+    /// in `operands`. For `a + b > 5`, the template is `` `0` > 5 ``.
     pub(super) template: ast::Expr,
     /// The bound operands that are not constant.
     pub(super) operands: Vec<Expr>,
@@ -53,9 +54,11 @@ pub(super) struct Site {
     /// Whether the site is an IN list of rows that is padded with its last row.
     pub(super) pads_rows: bool,
     pub(super) bound: BoundSite,
-    /// The arguments that go to the slots without being bound, in the executions in which they are plain.
+    /// The arguments that can be copied from the text to the slots without binding the site, whenever they
+    /// are plain integers or ASCII strings. `None` if the site must be bound.
     pub(super) plain: Option<PlainLiterals>,
-    /// The execution that built the plan, if nothing but its literals decided the contents of the slots.
+    /// The values of the execution that built this plan. `None` if they also depended on something other than
+    /// its literals, such as a parameter or a user variable.
     pub(super) first: Option<SiteValues>,
 }
 
@@ -68,7 +71,7 @@ pub(super) struct BoundSite {
     pub(super) constants: Vec<Metadata>,
 }
 
-/// The text of a site's arguments, and the contents of its slots for them.
+/// The text of a site's arguments in one execution, and the values that its slots got from that text.
 pub(super) struct SiteValues {
     pub(super) arguments: Vec<(usize, Box<[u8]>)>,
     pub(super) values: Vec<Datum>,
@@ -81,8 +84,8 @@ impl Site {
         Site { template, operands, assigned, keeps_length, pads_rows: false, bound, plain: None, first: None }
     }
 
-    /// Binds the site, and appends the contents of its slots to `values`, whose first element is that of the
-    /// slot after the client's parameters.
+    /// Binds the site with the literals of `text`, and appends the contents of its slots to `values`. With 2
+    /// client parameters, `values[0]` is the content of slot 2.
     pub(super) fn bind(
         &self,
         text: ShapedText<'_>,
@@ -133,8 +136,8 @@ impl Site {
         self.plain.as_ref()?.copy(text.shape, text.text, values)
     }
 
-    /// Appends the contents of the slots if the literals are those that the plan was built with, as they always are
-    /// in `state = 'open'`.
+    /// Appends the values that the plan was built with, if the site's literals have not changed. This saves
+    /// binding a site such as `state = 'open'`, whose literal is the same in every execution.
     pub(super) fn copy_unchanged(&self, text: ShapedText<'_>, values: &mut Vec<Datum>) -> Option<()> {
         let first = self.first.as_ref()?;
         let is_same = first.arguments.iter().all(|(argument, first)| **first == *text.argument(*argument));
@@ -187,8 +190,8 @@ impl Slots<'_> {
         }
     }
 
-    /// Replaces `expr` by a slot if it is a constant. Fails if it cannot be evaluated. The slot's type omits the
-    /// length of the value, which has had its effect on the types of the calls above.
+    /// Replaces `expr` by a slot if it is a constant. Returns `None` if the constant cannot be evaluated. The
+    /// slot's type omits the value's length, because the types of the enclosing calls already reflect it.
     fn replace(&mut self, expr: &mut Expr, keeps_precision: bool) -> Option<()> {
         let mut field_type = expr.field_type().clone();
         let coercibility = derivation(expr).coercibility;
@@ -228,8 +231,8 @@ fn omit_length(field_type: &mut FieldType, keeps_precision: bool) {
     };
 }
 
-/// Returns an operator with numbered columns in place of the operands that are not constant. An IN list that is
-/// one argument of `text` is reduced to its first element.
+/// Returns the template of a site: `expr` with numbered columns in place of the operands that are not
+/// constant. An IN list that is one argument of `text` is reduced to its first element.
 pub(super) fn site_template(expr: &ast::Expr, text: Option<ShapedText<'_>>) -> ast::Expr {
     use ast::Expr as E;
     let mut count = 0usize;

@@ -124,8 +124,8 @@ impl Substitution {
         Some(values)
     }
 
-    /// Returns the plan to execute: `plan`, or a copy with this text's rows or column names. Returns `None` if one
-    /// of them is invalid.
+    /// Returns the plan to execute: `plan`, or a copy with this text's rows or column names. Returns `None`
+    /// if a row or a name is invalid.
     pub fn apply(&self, plan: &Arc<Plan>, text: ShapedText<'_>, ctx: BindContext<'_>) -> Option<Arc<Plan>> {
         if self.rows.is_none() && titles::are_unchanged(&self.titles, text.shape, text.text) {
             return Some(Arc::clone(plan));

@@ -105,7 +105,8 @@ impl<'a> ShapedText<'a> {
     }
 }
 
-/// Returns the position of a literal, or of a negated one if the sign is part of its argument.
+/// Returns the position of a literal. For a negated literal such as `-5`, returns it only if the sign is part
+/// of the same argument.
 pub(in crate::binder) fn position(expr: &ast::Expr) -> Option<LiteralPosition> {
     match expr {
         ast::Expr::Literal(_, position) => position.filter(|position| !position.is_signed),
@@ -129,8 +130,8 @@ pub(in crate::binder) fn positions(expr: &ast::Expr) -> Vec<LiteralPosition> {
     positions
 }
 
-/// Returns whether an expression can be bound outside its statement, and calls no function that is more volatile
-/// than `volatility_max`.
+/// Returns whether an expression can be bound outside its statement, and calls no function that is more
+/// volatile than `volatility_max`.
 pub(super) fn is_standalone(expr: &ast::Expr, volatility_max: Volatility) -> bool {
     use ast::Expr as E;
     !expr.any(&mut |part| match part {

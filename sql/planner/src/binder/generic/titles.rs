@@ -1,5 +1,5 @@
-//! Names of result columns that quote the literals of a cached plan, as that of `SELECT EXISTS (… id = 7)` does.
-//! Each execution takes them from its own text.
+//! Names of result columns that contain literals. For example, the column of `SELECT EXISTS (… id = 7)` is
+//! named after its text, including the 7. Each execution of a cached plan takes such names from its own text.
 
 use std::ops::Range;
 
@@ -25,7 +25,8 @@ pub(in crate::binder) struct Title {
 }
 
 impl Title {
-    /// Returns the names in the outermost select list that have arguments, unless a clause may refer to one.
+    /// Returns the names in the outermost select list that contain arguments. Omits the names that another
+    /// clause may refer to.
     pub fn find_all(statement: &ast::Statement, shape: &Shape, text: &[u8]) -> Vec<Title> {
         let ast::Statement::Query(query) = statement else { return Vec::new() };
         let ast::SetExpr::Select(select) = &query.body else { return Vec::new() };
@@ -103,7 +104,8 @@ fn is_named_by_text(expr: &ast::Expr) -> bool {
     }
 }
 
-/// Returns whether nothing in a query block, apart from its ORDER BY clause, can refer to an item of the select list.
+/// Returns whether nothing in a query block, apart from its ORDER BY clause, can refer to an item of the
+/// select list.
 pub(super) fn has_unreferenced_items(select: &ast::Select) -> bool {
     let has_subquery = |item: &ast::SelectItem| match item {
         ast::SelectItem::Expr { expr, .. } => expr.any(&mut |part| part.is_subquery()),
@@ -115,7 +117,8 @@ pub(super) fn has_unreferenced_items(select: &ast::Select) -> bool {
         && !select.items.iter().any(has_subquery)
 }
 
-/// Returns the arguments that are items of the select list of `INSERT … SELECT`, if nothing can refer to their names.
+/// Returns the arguments that are items of the select list of `INSERT … SELECT`, if nothing can refer to
+/// their names.
 pub(super) fn inserted_literals(statement: &ast::Statement) -> Vec<usize> {
     let ast::Statement::Insert(insert) = statement else { return Vec::new() };
     let ast::InsertSource::Query(query) = &insert.source else { return Vec::new() };
@@ -137,7 +140,8 @@ pub(super) fn are_unchanged(titles: &[Title], shape: &Shape, text: &[u8]) -> boo
     titles.iter().all(|title| title.name_in(shape, text) == Some(title.name.as_str()))
 }
 
-/// Returns `schema` with the names that `titles` have in `text`, or `None` if a title is not that of exactly one column.
+/// Returns `schema` with the names that `titles` have in `text`. Returns `None` unless each changed title
+/// belongs to exactly one column.
 pub(super) fn renamed(schema: &Schema, titles: &[Title], shape: &Shape, text: &[u8]) -> Option<SchemaRef> {
     let mut columns = schema.columns.clone();
     for title in titles {

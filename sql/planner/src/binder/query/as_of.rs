@@ -1,7 +1,7 @@
 //! Binding of `FROM t AS OF TIMESTAMP e`: the name resolves in the schema of that time.
 //!
-//! Binding does no I/O. If the time has not been opened yet, it fails, and the caller evaluates the expression with
-//! [`evaluate_time`], opens that time and binds the statement again.
+//! Binding does no I/O. If the time has not been opened yet, it fails, and the caller evaluates the
+//! expression with [`evaluate_time`], opens that time and binds the statement again.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::plan::AsOf;
 ///
 /// # Errors
 ///
-/// Fails if the expression is invalid, refers to a column, or has a subquery, a stored function or a side effect.
+/// Fails if the expression is invalid, refers to a column, or has a subquery, a stored function or a side
+/// effect.
 pub fn evaluate_time(time: &ast::Expr, ctx: BindContext<'_>) -> Result<Datum> {
     let not_constant = || Error::InvalidAsOfTimestamp {
         reason:
@@ -54,11 +55,12 @@ pub(super) fn resolve_past_table(
     let access = ctx.environment.security_context();
     let table_name = case.stored(&name.name);
     access.check_table(Privileges::SELECT, db, &table_name)?;
-    // The callers that open no times are those that bind definitions.
+    // `find` always fails for the callers that bind definitions, because they open no past times.
     let opened = ctx.history.find(time);
     let (as_of, schema) =
         opened.ok_or_else(|| Error::not_supported("AS OF TIMESTAMP in the definition of a view or table"))?;
-    // A grant may have arrived since the time was opened, and later errors would tell which tables and columns existed.
+    // A grant may have arrived since the time was opened, and later errors would tell which tables and
+    // columns existed.
     access.check_past(as_of.schema_version)?;
     let Some((entry, table)) = schema.database(db).zip(schema.permanent(db, &name.name)) else {
         return Err(Error::NoSuchTable { db: case.stored(db), table: table_name });

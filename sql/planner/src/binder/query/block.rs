@@ -33,7 +33,8 @@ pub(super) struct BoundClauses {
     pub rollup: bool,
 }
 
-/// The parts of a query block that are evaluated after grouping, and so must read the Aggregate node's output.
+/// The parts of a query block that are evaluated after grouping, and so must read the Aggregate node's
+/// output.
 struct ClausesAboveGrouping<'c> {
     windows: &'c mut Windows,
     items: &'c mut [BoundItem],
@@ -42,8 +43,8 @@ struct ClausesAboveGrouping<'c> {
     applies: &'c mut [PendingApply],
 }
 
-/// Builds the operators of a query block from its bound clauses. It binds no syntax, so it does not recurse into
-/// the binder.
+/// Builds the operators of a query block from its bound clauses. It binds no syntax, so it does not recurse
+/// into the binder.
 pub(super) struct BlockPlanner<'b> {
     mode: BindMode<'b>,
     builder: ExprBuilder<'b>,
@@ -176,7 +177,8 @@ impl<'b> BlockPlanner<'b> {
                 }
             };
             let mut output = self.facts.described_item(output, &item.expr, item.buffered);
-            // To an enclosing query, a condition over a table's rows is a plain integer and not a JSON boolean.
+            // To an enclosing query, a condition over a table's rows is a plain integer and not a JSON
+            // boolean.
             if !input_schema.is_empty() {
                 output.ty.boolean = false;
                 clear_boolean(&mut item.expr);
@@ -340,8 +342,9 @@ impl<'b> BlockPlanner<'b> {
     }
 }
 
-/// Marks the items that MySQL would pass through a temporary table: all of them if `all` is set, and otherwise
-/// those that are computed before or by a GROUP BY for which there is no index.
+/// Marks the items that MySQL would pass through a temporary table. If `all` is set, these are all items.
+/// Otherwise, if GROUP BY cannot use an index, they are the items that are computed before or by the
+/// grouping.
 fn mark_buffered(items: &mut [BoundItem], all: bool, group: &[Expr], aggregates: &Aggregates) {
     let is_indexed = |key: &Expr| {
         let mut columns = aggregates.scope.columns.iter().map(|named| &named.column);

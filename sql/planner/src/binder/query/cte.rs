@@ -1,4 +1,5 @@
-//! Common table expressions: the names that WITH clauses bring into scope, and the plans of those that are read.
+//! Common table expressions: the names that WITH clauses bring into scope, and the plans of those that are
+//! read.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -134,7 +135,8 @@ impl Ctes {
         self.in_scope.iter().rev().find(|cte| ctx.schema.name_case().equal(&cte.name, name)).cloned()
     }
 
-    /// Turns an uncorrelated plan into a common table expression, and returns a read of it with the same columns.
+    /// Turns an uncorrelated plan into a common table expression, and returns a read of it with the same
+    /// columns.
     pub fn read_as_cte(&mut self, name: &str, plan: LogicalPlan) -> LogicalPlan {
         let read = LogicalPlan::CteRead(LogicalCteRead {
             source: CteRows::All(self.plans.len()),

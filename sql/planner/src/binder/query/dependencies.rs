@@ -109,8 +109,9 @@ fn collect_equalities(ctes: &Ctes, plan: &LogicalPlan, dependencies: &mut Vec<(C
     }
 }
 
-/// Collects dependencies from the nullable side of an outer join. They hold only among rows that all
-/// match or all do not, so the preserved side's join columns are added to their sources.
+/// Collects dependencies from the nullable side of an outer join. A dependency holds only among rows that all
+/// have a match, or all have none. The preserved side's join columns decide whether a row has a match, so
+/// they are added to the sources of each dependency.
 fn collect_nullable_side(
     ctes: &Ctes,
     preserved: &LogicalPlan,

@@ -10,8 +10,8 @@
 //!
 //! A locking clause does not reach into subqueries, derived tables, CTEs and materialized views.
 //!
-//! In a stored function or trigger, the last two rows yield no stronger lock than they do for the outermost
-//! statement. A function that a query calls therefore reads from the query's snapshot.
+//! In a stored function or trigger, the last two rows of this table give no stronger lock than they give the
+//! outermost statement. A function that a query calls therefore reads from the query's snapshot.
 
 use rutile_error::{Error, Result};
 use rutile_parser::ast;

@@ -71,8 +71,9 @@ impl SubqueryPlanner<'_> {
         if negated { self.builder.call("not", vec![exists]) } else { Ok(exists) }
     }
 
-    /// Builds one test for each way in which a row of `plan` can fail to differ from `left`: each pair of values is
-    /// equal, or one of them is NULL. The first test is for an equal row. Each becomes a join on equalities.
+    /// Builds one test for each way in which a row of `plan` may match `left`: in each pair of values, either
+    /// both are equal or one is NULL. Two nullable pairs give 3 × 3 = 9 tests. The first test is for an equal
+    /// row. Each test becomes a join on equalities.
     fn match_cases(
         &mut self,
         left: &[Expr],
@@ -149,13 +150,14 @@ impl SubqueryPlanner<'_> {
             let value = self.subquery_value(plan, SubqueryKind::Scalar, names);
             return self.builder.call(op, vec![self.subqueries.resolve_alias(left.clone()), value]);
         }
-        // The stored functions of an uncorrelated subquery are called once for each of its rows, when it is first read.
+        // The stored functions of an uncorrelated subquery are called once for each of its rows, when it is
+        // first read.
         let is_stored = is_volatile(&plan)
             && !is_volatile_by_itself(&plan)
             && !has_no_table(&plan)
             && free_columns(&plan).is_empty();
         let plan = if is_stored { self.ctes.read_as_cte("<subquery>", plan) } else { plan };
-        // A join would read it even if its branch is not taken.
+        // A join would read the stored rows, and so call the functions, even if the branch is not taken.
         let volatile =
             is_volatile(&plan) || self.subqueries.has_volatile_alias(&left) || (is_stored && names.in_branch);
         let can_duplicate = !volatile && count_nodes(&plan) <= COPIED_NODES_MAX;
@@ -222,7 +224,7 @@ impl SubqueryPlanner<'_> {
             ("<" | "<=", false) | (">" | ">=", true) => &["max"],
             _ => &["min", "max"],
         };
-        // Geometries have no order, but those that are equal have the same bytes.
+        // Geometries have no order, but equal geometries have the same bytes.
         let compares_bytes = right.field_type().is_geometry() && functions.len() == 2;
         let right =
             if compares_bytes { self.builder.call("binary", vec![right.clone()])? } else { right.clone() };

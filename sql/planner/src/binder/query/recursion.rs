@@ -135,7 +135,8 @@ fn bind_blocks(
     Ok(with_limit(LogicalPlan::Recursion(recursion), limit))
 }
 
-/// Returns the CTE's columns as stored. All are nullable, because recursive blocks may produce NULL.
+/// Returns the columns of a recursive CTE, with the types in which its rows are stored. All are nullable,
+/// because recursive blocks may produce NULL.
 fn recursive_cte_schema(
     ids: &mut IdAllocator,
     facts: &mut ColumnFacts,

@@ -391,8 +391,9 @@ pub(crate) fn find_item<'i>(
     Ok(found)
 }
 
-/// Returns whether MySQL implements the column's table as a view in `information_schema`. The title of such a column
-/// has the letter case of its definition, not that of the query.
+/// Returns whether MySQL implements the column's table as a view in `information_schema`. The title of such a
+/// column has the letter case of its definition: `SELECT table_name FROM tables` returns a column named
+/// `TABLE_NAME`.
 fn is_of_dictionary_view(column: &OutputColumn) -> bool {
     let table = column.org_table.as_str();
     names_equal(&column.db, "information_schema")

@@ -12,7 +12,8 @@ use crate::plan::logical::{LogicalPlan, LogicalSubquery};
 use crate::plan::schema::{ColumnId, Schema};
 use crate::plan::{SubqueryKind, SubqueryTiming};
 
-/// The subqueries that have parameter slots. Those that run before the statement do so in the order of this list.
+/// The subqueries that have parameter slots. Those that run before the statement do so in the order of this
+/// list.
 #[derive(Default)]
 pub(in crate::binder) struct Subqueries {
     list: Vec<LogicalSubquery>,
@@ -58,8 +59,8 @@ impl Subqueries {
         &self.key_slots
     }
 
-    /// Returns a new column that stands for a volatile `value` inside a subquery. The value is computed outside
-    /// the subquery, once for each of its runs.
+    /// Returns a new column that stands for a volatile `value` inside a subquery. The value is computed
+    /// outside the subquery, once for each of its runs.
     pub fn alias_volatile(&mut self, ids: &mut IdAllocator, value: Expr) -> Expr {
         let column = ids.output("", value.field_type().clone()).derived_from([&value]);
         self.volatile_aliases.insert(column.id, value);

@@ -9,7 +9,8 @@
 //! | Apply | Correlated subqueries | For every input row, usually as a join |
 //! | Call | Volatile subqueries, and those in a branch that may not be taken | When evaluation reaches the call |
 //!
-//! As in MySQL, stored functions do not make an uncorrelated subquery volatile. It is a call whose result is kept.
+//! As in MySQL, stored functions do not make an uncorrelated subquery volatile. Such a subquery is a call
+//! whose result is kept.
 
 use rutile_error::Result;
 use rutile_expr::func::coercion::derivation;
@@ -44,7 +45,8 @@ use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming};
 /// Row count above which a table is too large to scan once per outer row.
 const RESCANNED_ROWS_MAX: f64 = 5_000.0;
 
-/// Turns the bound plan of a subquery into an expression. It binds no syntax, so it does not recurse into the binder.
+/// Turns the bound plan of a subquery into an expression. It binds no syntax, so it does not recurse into the
+/// binder.
 pub(super) struct SubqueryPlanner<'b> {
     pub ctx: BindContext<'b>,
     pub builder: ExprBuilder<'b>,
@@ -106,8 +108,8 @@ impl SubqueryPlanner<'_> {
         subquery::call(slot, outer_values, ty, coercibility, volatile)
     }
 
-    /// Returns whether a subquery that is not volatile must still wait until evaluation reaches it. `outer_ids` are
-    /// the outer columns that it reads.
+    /// Returns whether a subquery that is not volatile must still wait until evaluation reaches it.
+    /// `outer_ids` are the outer columns that it reads.
     fn must_run_on_demand(
         &self,
         plan: &LogicalPlan,
@@ -153,7 +155,8 @@ impl SubqueryPlanner<'_> {
                 || any_expr(plan, &|expr| !self.routines.is_deterministic(expr)))
     }
 
-    /// Returns whether a plan may call stored functions: itself, in a subquery or in a common table expression.
+    /// Returns whether a plan may call stored functions: itself, in a subquery or in a common table
+    /// expression.
     fn may_call_functions(&self, plan: &LogicalPlan) -> bool {
         let mut calls = matches!(
             plan,
@@ -165,8 +168,8 @@ impl SubqueryPlanner<'_> {
     }
 
     /// Keeps an uncorrelated subquery that is joined in a branch from raising errors and warnings until the
-    /// branch is taken. Its rows are computed before the statement, and `plan` becomes a read of them. Returns a
-    /// parameter that is true if there are rows, and whose evaluation raises the diagnostics.
+    /// branch is taken. Its rows are computed before the statement, and `plan` becomes a read of them.
+    /// Returns a parameter that is true if there are rows, and whose evaluation raises the diagnostics.
     pub fn defer_diagnostics(&mut self, plan: &mut LogicalPlan) -> Option<Expr> {
         if !(values_may_raise(plan) || self.subqueries.is_read_by(plan)) || reads_large_table(plan) {
             return None;

@@ -294,7 +294,8 @@ fn bind_frame(
 ) -> Result<Frame> {
     let window = || name.to_owned();
     let is_range = frame.is_some_and(|frame| frame.unit == FrameUnit::Range);
-    // The limits of a range evaluate the key again. Peers are found by the value that was sorted.
+    // The bounds of a RANGE frame evaluate the key again, while peers are found by the value that was sorted.
+    // Both must agree, so the key must be deterministic.
     if is_range && order_by.first().is_some_and(|key| !binder.routines.is_deterministic(&key.expr)) {
         return Err(Error::RangeFrameOrder { window: window() });
     }

@@ -25,8 +25,8 @@ pub enum InvertedPart {
 }
 
 impl InvertedPart {
-    /// Returns the tokens of a key part, if it is searched by key ranges and a recheck. FULLTEXT and VECTOR indexes
-    /// rank their rows, and have operators of their own.
+    /// Returns the tokens of a key part, if it is searched by key ranges and a recheck. FULLTEXT and VECTOR
+    /// indexes rank their rows, and have operators of their own.
     pub fn of(index: &IndexInfo, part: &IndexColumnInfo) -> Option<InvertedPart> {
         match index.kind {
             IndexKind::BTree => part.multi.then_some(InvertedPart::Elements),
@@ -35,7 +35,8 @@ impl InvertedPart {
         }
     }
 
-    /// Returns a condition that at least one token of a row satisfies if `predicate` is true. `ty` is the key type.
+    /// Returns a condition that at least one token of a row satisfies if `predicate` is true. `ty` is the key
+    /// type.
     pub fn condition(
         self,
         predicate: &Call,

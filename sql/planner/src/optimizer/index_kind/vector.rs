@@ -1,4 +1,5 @@
-//! Recognizes the queries that a vector index serves: a TopN by the distance of the indexed column from a constant.
+//! Recognizes the queries that a vector index serves: a TopN by the distance of the indexed column from a
+//! constant.
 //!
 //! The sort key may be any monotonic function of the distance that puts the nearest rows first, such as
 //! `(2 - distance) / 2 DESC`.
@@ -13,21 +14,24 @@ use rutile_types::Datum;
 use crate::optimizer::access_path;
 use crate::plan::logical::{LogicalScan, SortKey};
 
-/// For `k` of `n` rows, a filter that `m` rows pass makes a vector search fetch `k × n / m` rows, while an ordinary
-/// index fetches `m`. This is the cost of one of the former in terms of the latter.
+/// Cost of a row that a vector search fetches, relative to a row that an ordinary index fetches. To find `k`
+/// of `n` rows under a filter that `m` rows pass, a vector search fetches `k × n / m` rows, while an ordinary
+/// index fetches `m`.
 const SEARCH_COST_PER_ROW: f64 = 5.0;
 
 /// A search of a vector index that can replace a scan.
 pub struct Nearest<'s> {
     pub index: &'s Arc<IndexInfo>,
     pub query: Expr,
-    /// The scan's filters that only limit the distance. Reading more of the index cannot find rows that pass them.
+    /// The scan's filters that only limit the distance. Reading more of the index cannot find rows that pass
+    /// them.
     pub thresholds: Vec<Expr>,
     /// The scan's other filters.
     pub filters: Vec<Expr>,
 }
 
-/// Returns the search for the first `rows` rows of a scan in the order of `key`, unless an exact plan is better.
+/// Returns the search for the first `rows` rows of a scan in the order of `key`, unless an exact plan is
+/// better.
 pub fn nearest<'s>(scan: &'s LogicalScan, key: &SortKey, rows: f64) -> Option<Nearest<'s>> {
     if scan.lock.is_some() || scan.search.is_some() {
         return None;
@@ -76,7 +80,8 @@ fn is_threshold(filter: &Expr, distance: &Expr, scan: &LogicalScan) -> bool {
         || (smaller.is_constant() && monotonic(larger, scan) == Some((distance, false)))
 }
 
-/// If an expression is a monotonic function of a distance, returns the distance and whether the function increases.
+/// If an expression is a monotonic function of a distance, returns the distance and whether the function
+/// increases.
 fn monotonic<'e>(expr: &'e Expr, scan: &LogicalScan) -> Option<(&'e Expr, bool)> {
     let (operand, increases) = match (expr.function_name()?, expr.args()) {
         (EUCLIDEAN | COSINE, _) => return Some((expr, true)),

@@ -1,7 +1,7 @@
 //! Join planning for locking reads: builds MySQL's left-deep nested loops.
 //!
-//! A hash join reads, and so locks, both of its inputs completely. Here one input drives the join instead, and
-//! each of the others is read only where it can match: with an index join, or else with an Apply whose
+//! A hash join reads, and so locks, both of its inputs completely. Here one input drives the join instead,
+//! and each of the others is read only where it can match: with an index join, or else with an Apply whose
 //! parameters give its ranges. Every input is tried as the driver, including the subquery of an `IN`, and the
 //! order that locks the fewest rows wins. The resulting joins are marked as straight, so that `join_order`
 //! leaves them alone.
@@ -23,12 +23,12 @@ use crate::plan::logical::{JoinKind, JoinMethod, LogicalJoin, LogicalPlan, Logic
 use crate::plan::schema::Schema;
 use rutile_schema::statistics::model::{PSEUDO_ROWS, PSEUDO_ROWS_MIN};
 
-/// Cost of a row that is locked exclusively, relative to one with a shared lock.
+/// Cost of a row that is locked exclusively, relative to a row with a shared lock.
 const EXCLUSIVE_COST: f64 = 2.0;
 /// Cost of a row that is read without a lock.
 const UNLOCKED_COST: f64 = 0.01;
-/// Factor on the cost of the driver. Of two orders that lock the same rows, it selects the one that starts
-/// with fewer, as MySQL does.
+/// Factor on the cost of the driver. Of two join orders that lock the same rows, this factor favors the order
+/// whose first table locks fewer rows, as MySQL does.
 const DRIVER_FACTOR: f64 = 1.1;
 /// Maximum fraction of a table that ranges or lookups are assumed to lock. A full scan also locks all gaps.
 const RANGES_FRACTION_MAX: f64 = 0.9;
@@ -41,7 +41,7 @@ const BULK_ROWS_MIN: f64 = 100_000.0;
 const FEW_ROWS_MAX: f64 = 200.0;
 /// Maximum number of outer rows for which an Apply is preferred to a scan.
 const APPLY_RUNS_MAX: f64 = 10_000.0;
-/// Maximum number of pairs of inputs that the search examines, beyond those for its first driver.
+/// Maximum number of pairs of inputs that the search examines after it has tried the first driver.
 const EXAMINED_PAIRS_MAX: usize = 1000;
 
 /// Plans all joins of a tree that contain locking reads. New parameter slots are allocated from `next_slot`.
@@ -140,7 +140,8 @@ fn scan_footprint(scan: &LogicalScan) -> Footprint {
     Footprint { read, rows, table_rows, row_cost }
 }
 
-/// Returns the assumed size of a table. A small one may grow at any time.
+/// Returns the assumed size of a table. It is at least `PSEUDO_ROWS_MIN`, because a small table may grow at
+/// any time.
 fn table_rows(scan: &LogicalScan) -> f64 {
     let is_unknown = scan.stats.is_pseudo() && scan.stats.rows == PSEUDO_ROWS;
     if is_unknown { PSEUDO_ROWS_MIN } else { scan.stats.rows.max(PSEUDO_ROWS_MIN) }
@@ -200,7 +201,8 @@ impl Driver {
         self.semi_join.as_ref().map_or(&graph.nodes[self.node].plan, |(plan, _)| plan)
     }
 
-    /// Returns the conditions of the join of the `joined` nodes with one more, and the conditions on its result.
+    /// Returns the conditions for joining the node `index` to the `joined` nodes, and the conditions on the
+    /// result of that join.
     fn conditions(&self, graph: &JoinGraph, joined: Mask, index: usize) -> (Vec<Expr>, Vec<Expr>) {
         let node: &JoinNode = &graph.nodes[index];
         let added: Mask = 1 << index;
@@ -310,8 +312,8 @@ impl JoinPlanner<'_> {
         Some(Driver { node: index, semi_join: Some((distinct, conditions)) })
     }
 
-    /// Orders the other nodes after a driver, greedily: first those that can be probed, with the fewest
-    /// resulting rows.
+    /// Orders the other nodes after a driver, greedily. Each step prefers the nodes that can be probed, and
+    /// among them the node that yields the fewest rows.
     fn join_order(&self, graph: &JoinGraph, driver: &Driver, demand: Option<&Demand>) -> Option<JoinOrder> {
         let first = footprint(driver.plan(graph));
         let mut demand = demand.filter(|demand| is_streamed_by(demand, driver.plan(graph)));
@@ -457,9 +459,10 @@ fn lookup_rows(kind: JoinKind, inner: &LogicalPlan, conditions: &[Expr]) -> Opti
     Some(if fraction > 0.0 { range_rows(scan, lookup.path.rows, fraction) } else { 1.0 })
 }
 
-/// MySQL reads a table that is addressed by one unique key while it optimizes, and keeps the row locked. It does the
-/// same with a unique lookup from that row, and tests the other conditions only afterwards. Moves those out of the
-/// scan on the left side of an index join, and returns them if they belong above the join.
+/// Moves the conditions that are not on the key out of the left scan of an index join, if that scan reads one
+/// row by a unique key. Returns them if they belong above the join. This reproduces MySQL's locks: MySQL
+/// reads and locks such a row while it optimizes, does the same for a unique lookup from that row, and only
+/// then tests the other conditions.
 fn defer_conditions_of_constant_row(join: &mut LogicalJoin) -> Vec<Expr> {
     let LogicalPlan::Scan(scan) = &mut *join.left else { return Vec::new() };
     let Some((_, on_key)) = access_path::point_keys(scan).filter(|(keys, _)| keys.len() == 1) else {

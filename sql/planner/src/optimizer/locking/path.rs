@@ -1,8 +1,8 @@
 //! Access path selection for locking reads: ranks the paths by the number of rows that they lock.
 //!
-//! A path with conditions beats a full scan that reads every row, whatever the statistics say. Among such paths
-//! the statistics decide. Where they are missing or cannot tell two paths apart, the selectivity is guessed
-//! from the definitions of the columns.
+//! A path with conditions beats a full scan that reads every row, whatever the statistics say. Among such
+//! paths the statistics decide. Where they are missing or cannot tell two paths apart, the selectivity is
+//! guessed from the definitions of the columns.
 
 use rutile_expr::Expr;
 use rutile_schema::model::{ColumnDefault, IndexInfo};
@@ -105,8 +105,8 @@ pub fn lookup_rank(
     [if has_statistics(scan) { rows } else { 0.0 }, guessed_lookup_fraction(scan, index, length), cost]
 }
 
-/// Guesses the fraction of the table that a lookup by the first `length` columns of a key reads. It is zero for
-/// a unique key.
+/// Guesses the fraction of the table that a lookup by the first `length` columns of a key reads. It is zero
+/// for a unique key.
 pub fn guessed_lookup_fraction(scan: &LogicalScan, index: Option<&IndexInfo>, length: usize) -> f64 {
     let columns = ordering_columns(scan, index);
     if unique_length(index, &columns) == Some(length) {
@@ -128,7 +128,8 @@ pub fn has_reliable_statistics(scan: &LogicalScan) -> bool {
     !scan.stats.is_pseudo() && scan.stats.analyzed_rows >= PSEUDO_ROWS_MIN
 }
 
-/// Returns whether there are statistics, other than those of a small table that has since been replaced.
+/// Returns whether the table has usable statistics. The statistics of a small table are unusable once all of
+/// its rows have changed.
 fn has_statistics(scan: &LogicalScan) -> bool {
     has_reliable_statistics(scan) || scan.stats.healthy_percent() > 0.0
 }
@@ -167,7 +168,8 @@ fn key_fraction(scan: &LogicalScan, index: Option<&IndexInfo>, conditions: &Acce
     }
 }
 
-/// Guesses the selectivity of the conditions on one column, given that of an `equality`.
+/// Guesses the selectivity of the conditions on one column. `equality` is the selectivity of an equality on
+/// that column.
 fn column_selectivity(conditions: &[RangeExpr], equality: f64) -> f64 {
     let has_bound = |ops: [RangeOp; 2]| {
         conditions.iter().any(|condition| matches!(condition, RangeExpr::Cmp { op, .. } if ops.contains(op)))

@@ -17,8 +17,8 @@ use rutile_error::{Error, Result};
 /// Build side size above which a merge join is preferred. The hash table would be large, and its runtime
 /// filter not selective.
 const HASHED_ROWS_MAX: f64 = 1e6;
-/// Maximum number of keys of a join; further equalities are filters. All keys of a batch are held in memory, and
-/// setting up a hash join takes time quadratic in their number.
+/// Maximum number of keys of a join; further equalities are filters. All keys of a batch are held in memory,
+/// and setting up a hash join takes time quadratic in their number.
 const KEYS_MAX: usize = 64;
 
 /// Plans a join. Also returns whether its output has the required order.
@@ -47,7 +47,8 @@ fn pick_join<'p>(
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
     let LogicalJoin { kind, left, right, filter, straight, .. } = join;
-    // The join order search has applied the demand to the other kinds.
+    // Only a mark join needs the demand here. The join order search has already applied it to the other kinds
+    // of join.
     let is_streamed = |rows: &f64| {
         *kind == JoinKind::Mark
             && !required.locks_rows
@@ -230,7 +231,8 @@ fn lookup<'p>(
     Ok(Some(ProbeLookup { plan: Box::new(plan), keys, rows_max }))
 }
 
-/// Returns whether a join with `count` keys takes another. A null-aware join treats keys and filters differently.
+/// Returns whether a join with `count` keys can take another key. A null-aware join has no limit, because
+/// moving an equality from its keys to its filters would change the result.
 fn has_room_for_key(kind: JoinKind, count: usize) -> bool {
     count < KEYS_MAX || kind == JoinKind::NullAwareAnti
 }

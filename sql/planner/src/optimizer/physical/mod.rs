@@ -53,10 +53,11 @@ struct RequiredProperties {
     /// The sort keys, which are all columns.
     order: Vec<SortKey>,
     limit: Option<LimitClause>,
-    /// The estimated number of rows after which a limit above stops reading. Unlike `limit`, it passes through
-    /// filters, nested loops and stream aggregations.
+    /// The estimated number of rows after which a limit above stops reading. Unlike `limit`, it passes
+    /// through filters, nested loops and stream aggregations.
     rows_wanted: Option<f64>,
-    /// Whether that limit is over locking reads, whose plans do not rely on the estimated effect of filters.
+    /// Whether the limit of `rows_wanted` is above locking reads, whose plans do not rely on the estimated
+    /// effect of filters.
     locks_rows: bool,
     /// The values that an aggregate above needs, if it does not need all rows.
     groups: Option<Groups>,
@@ -88,8 +89,8 @@ impl RequiredProperties {
     }
 }
 
-/// Plans the outer input of a nested loop that keeps the order of its rows and returns `rows` rows. Also returns
-/// whether they have the order that is `required` of the loop.
+/// Plans the outer input of a nested loop that keeps the order of its rows and returns `rows` rows. Also
+/// returns whether they have the order that is `required` of the loop.
 fn plan_outer<'p>(
     outer: &'p LogicalPlan,
     required: &RequiredProperties,
@@ -107,8 +108,8 @@ fn plan_outer<'p>(
     Ok((plan, ordered && !required.order.is_empty()))
 }
 
-/// Plans the `input` of an aggregate or DISTINCT. Also returns whether the rows of each group are adjacent, and
-/// the groups in the required order.
+/// Plans the `input` of an aggregate or DISTINCT. Also returns whether the rows of each group are adjacent,
+/// and the groups in the required order.
 fn plan_grouped_input<'p>(
     grouping: &'p LogicalPlan,
     input: &'p LogicalPlan,

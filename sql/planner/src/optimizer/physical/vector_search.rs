@@ -17,7 +17,8 @@ pub(super) fn plan(input: &LogicalPlan, key: &SortKey, limit: &LimitClause) -> R
         leaf = input;
     }
     match leaf {
-        // A server's state of a vector index describes the present.
+        // A SQL server's state of a vector index describes the current rows, so it cannot serve
+        // `AS OF TIMESTAMP`.
         LogicalPlan::Scan(scan) if scan.as_of.is_some() => Ok(None),
         LogicalPlan::Scan(scan) if scan.table.indexes.iter().any(|index| index.kind.is_vector()) => {
             plan_projections(input, scan, key.clone(), limit)
@@ -34,7 +35,8 @@ fn plan_projections(
     limit: &LimitClause,
 ) -> Result<Option<PhysicalPlan>> {
     let LogicalPlan::Project { input, exprs, schema } = chain else { return plan_search(scan, &key, limit) };
-    // Each column would be copied as often as the key refers to it, and a function of one distance has only one.
+    // Substitution copies a column's expression for each reference to it. A function of one distance has only
+    // one reference, so any other key is rejected before it can grow.
     let mut references = 0;
     key.expr.visit(&mut |part| {
         references += usize::from(matches!(part, Expr::Column { .. }));

@@ -2,9 +2,9 @@
 //!
 //! A CTE is inlined if it is referenced once, or if it is little more than tables and conditions, so that
 //! each reference can use its own filters and indexes. The others are materialized once, on first read. This
-//! keeps the plan size of nested CTEs linear in the size of the query. A volatile CTE is
-//! materialized, so that it is computed completely and only once, unless MySQL would merge its calls of stored functions
-//! into its only reference.
+//! keeps the plan size of nested CTEs linear in the size of the query. A volatile CTE is materialized, so
+//! that it is computed completely and only once, unless MySQL would merge its calls of stored functions into
+//! its only reference.
 
 use std::collections::HashMap;
 

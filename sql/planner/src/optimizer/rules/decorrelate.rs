@@ -8,8 +8,8 @@
 //! - A scalar subquery on a unique key becomes a left join.
 //!
 //! A subquery remains an Apply, with parameters for its outer columns, if it is a cheap index lookup for few
-//! outer rows, stops at the first of many matching rows, has a LIMIT, or has a non-equality correlation below an
-//! aggregate.
+//! outer rows, stops at the first of many matching rows, has a LIMIT, or has a non-equality correlation below
+//! an aggregate.
 
 use std::collections::{HashMap, HashSet};
 
@@ -89,7 +89,7 @@ impl Decorrelate<'_> {
         children(plan).into_iter().for_each(|child| self.collect_uses(child, uses));
     }
 
-    /// Rewrites a tree. `demand` is that of a limit which `push_topn` will move below this node.
+    /// Rewrites a tree. `demand` comes from a limit that `push_topn` will move below this node.
     fn visit(&mut self, mut plan: LogicalPlan, demand: Option<&Demand>) -> LogicalPlan {
         let passes_limit = match &plan {
             LogicalPlan::Limit { limit, .. } => rows_needed(limit).is_some(),
@@ -226,13 +226,14 @@ impl Decorrelate<'_> {
         LogicalPlan::Apply(applied)
     }
 
-    /// Returns whether running the subquery for each outer row, or for those of `demand`, is cheaper than a join.
+    /// Returns whether running the subquery for each outer row is cheaper than a join. With a `demand`, only
+    /// the outer rows that it needs are counted.
     fn is_apply_cheaper(&self, apply: &LogicalApply, demand: Option<&Demand>) -> bool {
         let outer = push_down(self.parameterized(&apply.outer), self.eval);
         let inner = push_down(self.parameterized(&apply.inner), self.eval);
         if locks_rows(&inner) {
-            // A join can still become an Apply in `locking::joins`, but could not stop at the first row of MIN
-            // or MAX.
+            // A join can still become an Apply in `locking::joins`, but could not stop at the first row of
+            // MIN or MAX.
             return locking::joins::probes_few_rows(&outer, &inner);
         }
         let is_exists = apply.kind == ApplyKind::Value(SubqueryKind::Exists);

@@ -5,8 +5,9 @@
 //! AND u.b = 2) OR (t.a = 3 AND u.b = 4)` implies `t.a = 1 OR t.a = 3` and `u.b = 2 OR u.b = 4`, which filter
 //! the tables before the join.
 //!
-//! Disjunctions that applications generate are simplified first: constant disjuncts are evaluated, `a = b OR (a
-//! IS NULL AND b IS NULL)` becomes `a <=> b`, and many equalities on one column become an IN list.
+//! Disjunctions that applications generate are simplified first: constant disjuncts are evaluated,
+//! `a = b OR (a IS NULL AND b IS NULL)` becomes `a <=> b`, and many equalities on one column become an IN
+//! list.
 
 use std::collections::HashSet;
 
@@ -155,7 +156,7 @@ fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext,
     let (first, remaining) = alternatives.split_at(1);
     let in_every_disjunct =
         |part: &&Expr| remaining.iter().all(|conjuncts| conjuncts.iter().any(|other| same_expr(other, part)));
-    // A conjunct must not overtake one that guards it, unless it is needed as a join key.
+    // A conjunct must not move ahead of a conjunct that guards it, unless it is needed as a join key.
     let is_movable = |position: usize, part: &Expr| {
         let reads = |table: &&HashSet<ColumnId>| part.columns().iter().any(|id| table.contains(id));
         position == 0

@@ -1,10 +1,11 @@
 //! Full-text access: a table whose filters require a `MATCH` is read through the result of that search.
 //!
 //! As in MySQL, cost does not matter, because applications rely on getting the rows in descending order of
-//! relevance. The search has run anyway by the time the table is read. Only a lookup of one row takes precedence.
+//! relevance. The search has run anyway by the time the table is read. Only a lookup of one row takes
+//! precedence.
 //!
-//! Any other `MATCH` takes the relevance from that result too if the row's integer primary key is at hand, so that
-//! the text is neither read nor tokenized.
+//! A `MATCH` outside such a filter also takes its relevance from the search result if the row's integer
+//! primary key is available, so that the text is neither read nor tokenized.
 
 use std::sync::Arc;
 
@@ -75,8 +76,8 @@ fn lookup_by_key(plan: &LogicalPlan, expr: &Expr) -> Option<Expr> {
     Some(call_by_key(expr.args()[0].clone(), Expr::column(key.id, &key.name, key.ty.clone())))
 }
 
-/// Returns the output column of `plan` that identifies the row whose indexed text is in `columns`. A locking read
-/// has none, because it may find a newer version of the row than the search did.
+/// Returns the output column of `plan` that identifies the row whose indexed text is in `columns`. A locking
+/// read has none, because it may find a newer version of the row than the search did.
 fn primary_key<'p>(plan: &'p LogicalPlan, columns: &[Expr]) -> Option<&'p OutputColumn> {
     let id = match plan {
         LogicalPlan::Scan(scan) => {

@@ -3,8 +3,8 @@
 //!
 //! In conditions, the column only needs the same type family and collation as the expression, as in MySQL.
 //! Elsewhere it must have the expression's exact type, so that a value converted to fit the column is never
-//! visible. An expression that depends on the time zone is replaced only in conditions, because the column was
-//! computed in the time zone of the session that wrote the row.
+//! visible. An expression that depends on the time zone is replaced only in conditions, because the column
+//! was computed in the time zone of the session that wrote the row.
 
 use rutile_expr::{Call, Expr};
 use rutile_types::{Datum, FieldType};
@@ -139,8 +139,9 @@ fn is_equivalent(a: &Expr, b: &Expr) -> bool {
     }
 }
 
-/// Returns whether two calls of a function compute their string arguments in the same character sets and, if that matters,
-/// use the same collation. `LENGTH(CONCAT(n, 'é'))` and `HEX(n) = 'a'` differ between sessions in these ways.
+/// Returns whether two calls of a function compute their string arguments in the same character sets and, if
+/// that matters, use the same collation. `LENGTH(CONCAT(n, 'é'))` and `HEX(n) = 'a'` differ between sessions
+/// in these ways.
 fn treat_strings_alike(a: &Call, b: &Call) -> bool {
     let charset = |arg: &Expr| arg.function_name().map(|_| arg.field_type().collation.charset());
     let has_same_collation = a.collation == b.collation && a.field_type.collation == b.field_type.collation;

@@ -1,7 +1,7 @@
 //! Hoisting of row-wise expressions: subquery calls and user variable assignments.
 //!
-//! Only filters, projections and VALUES evaluate expressions one row at a time. Where another operator has such
-//! an expression, a projection below the operator computes it. The binder does this for join conditions.
+//! Only filters, projections and VALUES evaluate expressions one row at a time. Where another operator has
+//! such an expression, a projection below the operator computes it. The binder does this for join conditions.
 
 use crate::optimizer::nested_loop::first_unused_id;
 use crate::plan::exprs::{append_columns, children_mut, column_expr, for_each_expr, for_each_expr_mut};

@@ -1,8 +1,8 @@
 //! MIN/MAX elimination: answers `MIN(c)` or `MAX(c)` by reading the first or last key, if an index or the
 //! handle starts with `c`, or continues with it after columns that the filters fix.
 //!
-//! The aggregate remains, over the rows at those ends. They all pass the filters, so a row that is read for one
-//! call cannot change the result of another.
+//! The aggregate remains, over the rows at those ends. They all pass the filters, so a row that is read for
+//! one call cannot change the result of another.
 
 use rutile_expr::{EvalContext, Expr, registry};
 use rutile_schema::model::HandleKind;
@@ -51,8 +51,8 @@ fn rows_at_ends(aggregate: &LogicalAggregate, eval: &EvalContext) -> Option<Logi
     Some(LogicalPlan::Union { inputs, schema: Schema::new(columns) })
 }
 
-/// Returns the plan for the row of `input` that decides a call of MIN or MAX. If `may_sort` is set, that plan need
-/// not be certain to use a key.
+/// Returns the plan for the row of `input` that decides a call of MIN or MAX. If `may_sort` is set, the plan
+/// is returned even if it may have to sort instead of reading a key in order.
 fn row_at_end(
     input: &LogicalPlan,
     call: &BoundAggregateCall,
@@ -88,8 +88,8 @@ fn row_at_end(
     Some(LogicalPlan::Limit { input: Box::new(sort), limit: LimitClause::first(Expr::int(1)) })
 }
 
-/// Returns whether a key provides the order, and its first row is likely to pass the filters or must be the
-/// only one that is locked.
+/// Returns whether a key provides the order and reading it is worthwhile: either its first row is likely to
+/// pass the filters, or the scan locks rows and must lock only that row.
 fn is_read_in_order(scan: &LogicalScan, order: &[SortKey]) -> bool {
     let path = access_path::choose(scan, order, Some(1.0));
     path.ordered

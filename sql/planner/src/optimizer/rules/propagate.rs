@@ -25,8 +25,8 @@ pub fn propagate(mut plan: LogicalPlan) -> LogicalPlan {
     plan
 }
 
-/// Derives constants for the system tables on the right of left joins, which have no indexes that a join could use. Every
-/// output row satisfies `conditions`.
+/// Derives constants for the system tables on the right of left joins, which have no indexes that a join
+/// could use. Every output row satisfies `conditions`.
 fn restrict_system_tables(plan: &mut LogicalPlan, conditions: &[Expr]) {
     let LogicalPlan::Join(join) = plan else { return };
     if !matches!(join.kind, JoinKind::Inner | JoinKind::Left) {

@@ -1,10 +1,11 @@
 //! Column pruning: removes columns that no operator reads. Virtual columns that depend on the time zone are
 //! replaced by their expressions here, where it is known whether they are read.
 //!
-//! A left join none of whose right columns is read is removed too, if it cannot repeat a left row or repeated rows
-//! do not affect the result. ORMs generate such joins when they count the rows of a list.
+//! A left join none of whose right columns is read is removed too, if it cannot repeat a left row or repeated
+//! rows do not affect the result. ORMs generate such joins when they count the rows of a list.
 //!
-//! The ORDER BY of a view or derived table is removed, with the columns that it reads, if the result is sorted again.
+//! The ORDER BY of a view or derived table is removed, with the columns that it reads, if the result is
+//! sorted again.
 
 use std::collections::HashSet;
 
@@ -33,7 +34,8 @@ fn with_columns<'e>(needed: &ColumnSet, exprs: impl IntoIterator<Item = &'e Expr
     columns
 }
 
-/// Removes the sort of a query that MySQL would merge into its parent. Volatile expressions can observe the order.
+/// Removes the sort of a query that MySQL would merge into its parent. Volatile expressions can observe the
+/// order.
 fn drop_order(plan: &mut LogicalPlan) {
     match plan {
         LogicalPlan::Project { input, exprs, .. } if !exprs.iter().any(varies) => drop_order(input),
@@ -104,7 +106,8 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet, is_set: bool) -> LogicalPla
                 with_columns(needed, window.calls.iter().flat_map(|call| call.function.exprs()));
             let input = std::mem::replace(&mut *window.input, LogicalPlan::dual());
             if window.calls.is_empty() {
-                // Its sort stays. Drizzle, for example, relies on it to order the rows of a derived table.
+                // No function of this window is used, but its sort is kept. Drizzle, for example, relies on
+                // that sort to order the rows of a derived table.
                 let keys = window.order();
                 let sorted =
                     if keys.is_empty() { input } else { LogicalPlan::Sort { input: Box::new(input), keys } };
@@ -178,8 +181,9 @@ fn prune_scan(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalScan {
     scan
 }
 
-/// Prunes a scan, and computes its needed virtual columns that depend on the session in a projection above it. A column of an
-/// index or of the partitioning key keeps its stored value if a filter tests it, so that ranges and pruning can be used.
+/// Prunes a scan, and computes its needed virtual columns that depend on the session in a projection above
+/// it. A column of an index or of the partitioning key keeps its stored value if a filter tests it, so that
+/// ranges and pruning can be used.
 fn compute_session_columns(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalPlan {
     let filtered = with_columns(&ColumnSet::new(), &scan.filters);
     let mut dependent = std::mem::take(&mut scan.session_columns);

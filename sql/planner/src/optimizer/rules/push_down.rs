@@ -1,8 +1,8 @@
 //! Predicate pushdown: moves filters as close to the scans as possible, evaluates constant ones, and converts
 //! outer joins to inner joins under null-rejecting filters.
 //!
-//! Predicates that call subqueries or use assigned user variables stay in their filter, which evaluates them row
-//! by row after the others.
+//! Predicates that call subqueries or use assigned user variables stay in their filter, which evaluates them
+//! row by row after the others.
 
 use std::collections::HashSet;
 
@@ -82,7 +82,7 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
     }
 }
 
-/// Pushes down the `own` predicates of a filter, together with the `outer` ones from above it.
+/// Pushes down the `own` predicates of a filter, together with the `outer` predicates from above the filter.
 fn push_filter(input: LogicalPlan, own: Vec<Expr>, mut outer: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
     let mut pushed = Vec::new();
     let mut row_wise = Vec::new();
@@ -166,7 +166,8 @@ fn push_project(
 ) -> LogicalPlan {
     let mut below = Vec::new();
     let mut above = Vec::new();
-    // Stored functions are not called for rows that a predicate rejects, unless it could get no further anyway.
+    // A predicate moves below the calls of stored functions, so that they do not run for the rows that it
+    // rejects, unless the predicate could get no further down anyway.
     let assigns = match input {
         LogicalPlan::Limit { .. } | LogicalPlan::Window(_) => exprs.iter().any(Expr::may_assign),
         _ => exprs.iter().any(Expr::may_assign_directly),

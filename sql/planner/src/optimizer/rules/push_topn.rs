@@ -25,7 +25,8 @@ pub fn push_topn(mut plan: LogicalPlan) -> LogicalPlan {
     plan
 }
 
-/// Returns the limit of the rows that `limit` consumes, unless it has no count or is effectively unlimited.
+/// Returns a limit for all rows that `limit` consumes: `LIMIT 15` for `LIMIT 10 OFFSET 5`. Returns `None` if
+/// `limit` has no count or is effectively unlimited.
 pub fn rows_needed(limit: &LimitClause) -> Option<LimitClause> {
     limit.without_offset().filter(|needed| needed.count_estimate().is_some_and(|rows| rows < i64::MAX as f64))
 }

@@ -1,8 +1,9 @@
-//! Row list conversion: turns a long list such as `(a, b) IN ((1, 2), (3, 4), …)` into a semi join with its rows.
+//! Row list conversion: turns a long list such as `(a, b) IN ((1, 2), (3, 4), …)` into a semi join with its
+//! rows.
 //!
-//! The list is bound as a disjunction, which a filter tests branch by branch for every row. Unless key ranges make
-//! that filter redundant, a hash table is faster. The IN lists that it implies for single columns remain as
-//! filters, so that their indexes can still be used.
+//! The list is bound as a disjunction, which a filter tests branch by branch for every row. Unless key ranges
+//! make that filter redundant, a hash table is faster. The IN lists that the row list implies for single
+//! columns, here `a IN (1, 3, …)`, remain as filters, so that indexes on those columns can still be used.
 //!
 //! A very long IN or NOT IN list of single values also becomes a join if a filter would search it linearly.
 
