@@ -7,14 +7,16 @@
 use std::sync::Arc;
 
 use rutile_client::{Snapshot, Transaction};
-use rutile_proto::codec;
-use rutile_proto::key::KeyRange;
-
-pub use super::schema_diff::SchemaDiff;
-use super::{DATABASE_PREFIX, SCHEMA_DIFF_PREFIX, TABLE_PREFIX, decode_table};
 use rutile_cluster::records::decode;
 use rutile_error::{Error, Result};
+use rutile_proto::codec;
+use rutile_proto::key::KeyRange;
 use rutile_schema::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId, TableInfo, TableKind};
+
+use super::definitions::decode_table;
+use super::{DATABASE_PREFIX, SCHEMA_DIFF_PREFIX, TABLE_PREFIX};
+
+pub use super::schema_diff::SchemaDiff;
 
 /// A transaction that deletes a key with this prefix is left out of the log. No such key ever exists.
 pub const UNLOGGED_PREFIX: &[u8] = b"m/u";

@@ -14,7 +14,8 @@ use rutile_parser::ast::ProgramKind;
 use rutile_proto::key::KeyRange;
 use rutile_schema::model::{ProgramKey, StoredProgram};
 
-use super::{PROGRAM_PREFIX, for_each_program, program_key};
+use super::PROGRAM_PREFIX;
+use super::definitions::{for_each_program, program_key};
 
 const PREFIX: &[u8] = b"m/e";
 /// A run that is further ahead of the cluster time than this belongs to a time before the clocks were set back.

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use rutile_auth::AccountName;
 use rutile_base::Reservation;
 use rutile_client::{ScanOptions, Snapshot};
-use rutile_proto::key::KeyRange;
-use serde::{Deserialize, Serialize};
-
-use crate::meta;
 use rutile_cluster::records;
 use rutile_error::Result;
+use rutile_proto::key::KeyRange;
 use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, LoggedStatement, ProgramKey, TableId};
+use serde::{Deserialize, Serialize};
+
+use super::definitions::contents;
+use crate::meta;
 
 /// Number of schema diffs retained. A server that is further behind does a full reload.
 pub const VERSIONS_MAX: i64 = 65_536;
@@ -109,7 +110,7 @@ impl SchemaDiff {
     ) -> Result<()> {
         for database in self.databases.clone() {
             if later.database_by_id(DatabaseId(database)).is_none() {
-                let (tables, programs) = meta::contents(snapshot, DatabaseId(database)).await?;
+                let (tables, programs) = contents(snapshot, DatabaseId(database)).await?;
                 self.tables.extend(tables.into_iter().map(|table| (database, table.0)));
                 self.programs.extend(programs);
             }
