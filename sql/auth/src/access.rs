@@ -86,8 +86,8 @@ impl SecurityContext {
         }
     }
 
-    /// Returns whether the privileges are granted globally and not restricted on any database, in which case no other
-    /// check is needed.
+    /// Returns whether the privileges are granted globally and not restricted on any database, in which case
+    /// no other check is needed.
     pub fn has_global(&self, required: Privileges) -> bool {
         self.everywhere.has(required)
     }
@@ -109,8 +109,8 @@ impl SecurityContext {
         self.on_databases(databases, |granted| pattern::covers(self.name_case, granted, databases))
     }
 
-    /// Returns the global privileges, and those of the database patterns that `applies` accepts. With
-    /// `partial_revokes` there are no patterns, and only `name` counts.
+    /// Returns the global privileges, and the privileges of the database patterns that `applies` accepts.
+    /// With `partial_revokes` there are no patterns, and only `name` counts.
     fn on_databases(&self, name: &str, applies: impl Fn(&str) -> bool) -> Privileges {
         if self.partial_revokes {
             return self.grants.on_database_name(self.name_case, name).or(self.global_on(name));
@@ -119,7 +119,8 @@ impl SecurityContext {
         for (database_pattern, privileges) in &self.databases {
             if applies(database_pattern) {
                 granted = granted.or(*privileges);
-                // With active roles all matching patterns apply; otherwise only the most specific one.
+                // With active roles all matching patterns apply; otherwise only the most specific pattern
+                // applies.
                 if self.roles.is_empty() || pattern::specificity(database_pattern) == pattern::NO_PATTERN {
                     break;
                 }
@@ -265,8 +266,8 @@ impl SecurityContext {
         self.has_any_global(&[Global::SYSTEM_USER])
     }
 
-    /// Checks that this account may change or impersonate `other`. An account with SYSTEM_USER is protected from
-    /// those without it.
+    /// Checks that this account may change or impersonate `other`. An account with SYSTEM_USER is protected
+    /// from accounts without SYSTEM_USER.
     ///
     /// # Errors
     ///
@@ -311,7 +312,7 @@ impl SecurityContext {
             || routines()
     }
 
-    /// Returns whether the database is listed for this account. GRANT OPTION counts only if it is not the global one.
+    /// Returns whether the database is listed for this account. A global GRANT OPTION does not count.
     pub fn can_see_database(&self, database: &str) -> bool {
         self.has_global(Privileges::SHOW_DATABASES)
             || self.can_access_database(database)

@@ -80,10 +80,12 @@ pub struct Account {
     /// The roles activated at login.
     #[serde(default)]
     pub default_roles: BTreeSet<AccountName>,
-    /// The last schema version that let the account read more than before. `None` if that preceded release 0.6.
+    /// The last schema version that let the account read more than before. `None` if that preceded release
+    /// 0.6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub horizon: Option<i64>,
-    /// The grants in the format of release 0.1. They are read only to refuse the record, which would otherwise lose them.
+    /// The grants in the format of release 0.1. They are read only to refuse the record, which would
+    /// otherwise lose them.
     #[serde(default, skip_serializing)]
     all_on: BTreeMap<String, bool>,
 }
@@ -255,8 +257,8 @@ impl Grants {
         entry.map_or(Privileges::NONE, |(_, privileges)| *privileges)
     }
 
-    /// Adds global privileges from a source that has `restrictions`. These pass on, except where the privileges are
-    /// already held.
+    /// Adds global privileges from a source that has `restrictions`. These pass on, except where the
+    /// privileges are already held.
     pub fn grant_global(&mut self, case: NameCase, privileges: Privileges, restrictions: &Restrictions) {
         self.restrictions.lift(|database| privileges.without(restrictions.on(case, database)));
         for (database, withheld) in restrictions.iter() {
@@ -272,7 +274,8 @@ impl Grants {
         self.restrictions.lift(|_| privileges);
     }
 
-    /// Adds privileges on a database. For one that is withheld there, it only lifts the restriction.
+    /// Adds privileges on a database. If a privilege is withheld on the database, only its restriction is
+    /// lifted.
     pub fn grant_on_database(&mut self, case: NameCase, database: &str, privileges: Privileges) {
         let added = privileges.without(self.restrictions.on(case, database));
         self.restrictions
@@ -283,9 +286,10 @@ impl Grants {
         }
     }
 
-    /// Revokes privileges on a database while `partial_revokes` is on. One that is granted on the database is removed, and
-    /// one that is only granted globally becomes restricted. Returns `None` if one is not granted at all, unless the statement
-    /// says ALL and something is granted on the database.
+    /// Revokes privileges on a database while `partial_revokes` is on. A privilege that is granted on the
+    /// database is removed, and a privilege that is only granted globally becomes restricted. Returns `None`
+    /// if a privilege is not granted at all, unless the statement says ALL and something is granted on the
+    /// database.
     pub fn revoke_partially(
         &mut self,
         case: NameCase,

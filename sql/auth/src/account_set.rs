@@ -12,7 +12,8 @@ use super::pattern;
 use super::privileges::Privileges;
 use crate::names::AccountName;
 
-/// All accounts as of one schema version. A clone shares them, so the cost of a change does not grow with their number.
+/// All accounts as of one schema version. A clone shares them, so the cost of a change does not grow with
+/// their number.
 #[derive(Debug, Clone)]
 pub struct AccountSet {
     /// The last schema version that changed the accounts.
@@ -20,7 +21,7 @@ pub struct AccountSet {
     /// Whether any account has ever been stored.
     stored: bool,
     accounts: RedBlackTreeMapSync<AccountName, Arc<Account>>,
-    /// The accounts that may differ from those of `version`.
+    /// The accounts that may have changed since `version`.
     modified: BTreeSet<AccountName>,
     name_case: NameCase,
     /// A copy of the variable `partial_revokes`, on which the meaning of database grants depends.
@@ -79,7 +80,8 @@ impl AccountSet {
         self.partial_revokes
     }
 
-    /// Sets the copies of `partial_revokes` and the common horizon. The set stays shared if that does not change it.
+    /// Sets the copies of `partial_revokes` and the common horizon. The set stays shared if that does not
+    /// change it.
     pub fn set_variables(set: &mut Arc<AccountSet>, partial_revokes: bool, common_horizon: Option<i64>) {
         if set.partial_revokes != partial_revokes || set.common_horizon != common_horizon {
             let set = Arc::make_mut(set);
@@ -199,8 +201,8 @@ impl AccountSet {
         new.modified.iter().any(|name| self.get(name) != new.get(name))
     }
 
-    /// Compares with `new`, a modified clone of this set. Returns the accounts that were added or changed, and the names of
-    /// those that were dropped.
+    /// Compares with `new`, a modified clone of this set. Returns the accounts that were added or changed,
+    /// and the names of the accounts that were dropped.
     pub fn changes(&self, new: &AccountSet) -> (Vec<Arc<Account>>, Vec<AccountName>) {
         if !self.stored {
             return (new.iter().cloned().collect(), Vec::new());

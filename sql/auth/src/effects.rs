@@ -1,12 +1,13 @@
-//! The privileges for effects that several statements can have. They are checked where the effect is decided, whatever the
-//! statement.
+//! The privileges for effects that several statements can have. They are checked where the effect is decided,
+//! whatever the statement.
 
 use rutile_error::{Error, Result};
 
 use crate::{GlobalPrivilege as Global, Privileges, SecurityContext};
 
 impl SecurityContext {
-    /// Checks that the account may set restricted session variables, such as `sql_log_bin` and `rutile_triggers`.
+    /// Checks that the account may set restricted session variables, such as `sql_log_bin` and
+    /// `rutile_triggers`.
     ///
     /// # Errors
     ///
@@ -15,8 +16,8 @@ impl SecurityContext {
         self.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN, Global::SESSION_VARIABLES_ADMIN])
     }
 
-    /// Checks that the account may change the rows of a table without firing its triggers. It must be able to drop the
-    /// triggers, or to turn off `rutile_triggers`.
+    /// Checks that the account may change the rows of a table without firing its triggers. It must be able to
+    /// drop the triggers, or to turn off `rutile_triggers`.
     ///
     /// # Errors
     ///

@@ -15,7 +15,8 @@ use super::account::AuthPlugin;
 /// Bytes of salt in a stored caching_sha2_password.
 pub const CRYPT_SALT_BYTES: usize = 20;
 const CRYPT_ROUNDS: usize = 5000;
-/// Maximum length of a password for SHA-256-crypt, as in MySQL. The time to hash it grows with the square of its length.
+/// Maximum length of a password for SHA-256-crypt, as in MySQL. The time to hash it grows with the square of
+/// its length.
 const CRYPT_PASSWORD_BYTES_MAX: usize = 256;
 
 /// Generates a password of `length` letters and digits, without easily confused characters.

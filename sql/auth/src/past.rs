@@ -1,11 +1,11 @@
 //! The gate for reading the past.
 //!
-//! An account's *horizon* is the last schema version that let it read or see more than before. Without the global SELECT
-//! privilege, it cannot go back further. Whatever it may read now, it could therefore read at any time that it can reach,
-//! and the ordinary privilege checks suffice for the past too.
+//! An account's *horizon* is the last schema version that let it read or see more than before. Without the
+//! global SELECT privilege, it cannot go back further. Whatever it may read now, it could therefore read at
+//! any time that it can reach, and the ordinary privilege checks suffice for the past too.
 //!
-//! For example, a row is deleted at version 10, and the account is granted SELECT on the table by version 11. Its horizon
-//! is then 11, so no `AS OF` query, clone, reversal or flashback can show it the row.
+//! For example, a row is deleted at version 10, and the account is granted SELECT on the table by version 11.
+//! Its horizon is then 11, so no `AS OF` query, clone, reversal or flashback can show it the row.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,8 @@ impl SecurityContext {
         self.has_global(Privileges::SELECT)
     }
 
-    /// Returns whether the account may use its privileges on a time at which the catalog had `schema_version`.
+    /// Returns whether the account may use its privileges on a time at which the catalog had
+    /// `schema_version`.
     pub fn reaches_past(&self, schema_version: i64) -> bool {
         self.reads_all_history() || schema_version >= self.horizon
     }
@@ -45,7 +46,8 @@ impl AccountSet {
     pub(crate) fn horizon(&self, name: &AccountName, roles: &BTreeSet<AccountName>) -> i64 {
         let Some(account) = self.get(name) else { return i64::MAX };
         let Some(common_horizon) = self.common_horizon else {
-            // Servers of release 0.5 record only the last change of any account, and not when a role became mandatory.
+            // Servers of release 0.5 record only the last change of any account, and not when a role became
+            // mandatory.
             let has_mandatory_role = roles.iter().any(|role| !account.roles.contains_key(role));
             return if has_mandatory_role { i64::MAX } else { self.version() };
         };

@@ -1,8 +1,9 @@
-//! Partial revokes: global privileges that do not apply to certain databases. See "Privilege Restriction Using Partial
-//! Revokes" in the MySQL manual.
+//! Partial revokes: global privileges that do not apply to certain databases. See "Privilege Restriction
+//! Using Partial Revokes" in the MySQL manual.
 //!
-//! An account is restricted only in privileges that it has globally, and not in those that it has on the database. Grants on
-//! tables, columns and routines apply regardless. Restrictions name databases, never patterns.
+//! An account is restricted only in privileges that it has globally, and not in privileges that it has on the
+//! database. Grants on tables, columns and routines apply regardless. Restrictions name databases, never
+//! patterns.
 
 use std::collections::BTreeMap;
 
@@ -82,8 +83,8 @@ impl Restrictions {
         Value::Array(self.iter().map(entry).collect())
     }
 
-    /// Reads the member `Restrictions` of `mysql.user.User_attributes`, for an account with these global privileges. Returns
-    /// `None` if it is malformed.
+    /// Reads the member `Restrictions` of `mysql.user.User_attributes`, for an account with these global
+    /// privileges. Returns `None` if it is malformed.
     pub fn from_json(case: NameCase, value: &Value, global: Privileges) -> Option<Restrictions> {
         let mut restrictions = Restrictions::default();
         for entry in value.as_array()? {

@@ -56,7 +56,8 @@ fn restrictions_follow_lower_case_table_names() {
         assert_eq!(access.on_database("HR").has(select), is_sensitive, "{case}");
         assert_eq!(access.on_database("SHOP").has(insert), !is_sensitive, "{case}");
 
-        // Where `hr` is another database, its restriction does not stand in for that of `Hr`, nor does its grant lift it.
+        // Where `hr` is another database, its restriction does not stand in for that of `Hr`, nor does its
+        // grant lift it.
         assert_eq!(restrictions.are_kept_by(case, &restricted(&["hr"]).restrictions, select), !is_sensitive);
         account.grants.grant_on_database(case, "hr", select);
         assert_eq!(account.grants.restrictions.is_empty(), !is_sensitive, "{case}");

@@ -29,8 +29,8 @@ use url::Url;
 use super::backup_error;
 use rutile_error::Result;
 
-/// Clock offset from which a refusal is attributed to the clock. S3 and Azure tolerate 15 minutes; the margin covers
-/// the time that a response takes.
+/// Clock offset from which a refusal is attributed to the clock. S3 and Azure tolerate 15 minutes; the margin
+/// covers the time that a response takes.
 const SUSPECT_OFFSET_MINUTES_MIN: i64 = 14;
 
 /// The time limits of `object_store`'s own HTTP client.
@@ -171,8 +171,8 @@ pub fn secrets(url: &Url) -> Vec<String> {
         .collect()
 }
 
-/// Returns the normal form of an endpoint, or `None` if it is invalid. Error messages quote endpoints, so they must
-/// not contain credentials.
+/// Returns the normal form of an endpoint, or `None` if it is invalid. Error messages quote endpoints, so
+/// they must not contain credentials.
 pub fn parse_endpoint(text: &str) -> Option<String> {
     let url = Url::parse(text).ok()?;
     let is_valid = matches!(url.scheme(), "http" | "https")
@@ -189,7 +189,8 @@ fn validate(kind: OptionKind, value: &str, scheme: &str) -> Option<String> {
     let is_valid = match kind {
         OptionKind::Endpoint => return parse_endpoint(value),
         OptionKind::HostLabel => is_subdomain(value) && !value.contains('.'),
-        // A service account key is a JSON document. It must not name an endpoint, which would not be validated.
+        // A service account key is a JSON document. It must not name an endpoint, which would not be
+        // validated.
         OptionKind::Key if scheme == "gs" => {
             serde_json::from_str::<serde_json::Value>(value).ok()?.get("gcs_base_url").is_none()
         }

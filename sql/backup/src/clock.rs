@@ -1,5 +1,6 @@
-//! The [clock history](rutile_proto::clock) of a backup. A restore converts times with it, because the cluster that
-//! restores may be another one. A backup without the record has the empty history.
+//! The [clock history](rutile_proto::clock) of a backup. A restore converts times with it, because the
+//! cluster that restores the backup may have a different clock history. A backup without the record has the
+//! empty history.
 
 use rutile_client::Client;
 use rutile_error::Result;

@@ -32,7 +32,8 @@ pub fn span_range(span: &SpanId) -> KeyRange {
     KeyRange::prefix(&hex::decode(span).expect("span IDs are hexadecimal"))
 }
 
-/// Returns the key ranges of the catalog records in a backup, in order. Databases come before programs and tables.
+/// Returns the key ranges of the catalog records in a backup, in order. Databases come before programs and
+/// tables.
 pub fn catalog_ranges() -> Vec<KeyRange> {
     meta::BACKUP_PREFIXES.into_iter().chain([sequence::KEY_PREFIX]).map(KeyRange::prefix).collect()
 }
@@ -52,15 +53,16 @@ impl<'a> SegmentPlan<'a> {
         SegmentPlan { scope, segment, before, databases: BTreeMap::new() }
     }
 
-    /// Returns key ranges that cover the catalog and all spans that are in use at the start of the segment, in order.
+    /// Returns key ranges that cover the catalog and all spans that are in use at the start of the segment,
+    /// in order.
     pub fn feed_ranges(&self) -> Vec<KeyRange> {
         let mut ranges = catalog_ranges();
         ranges.extend(self.scope.table_ranges(&self.before));
         ranges
     }
 
-    /// Returns the spans of a table or partition that are in use at the start of the segment. The earlier segments
-    /// have their data up to then.
+    /// Returns the spans of a table or partition that are in use at the start of the segment. The earlier
+    /// segments have their data up to then.
     pub fn continued_spans(&self, physical: TableId) -> Vec<SpanId> {
         let owner = self.before.owner_of(physical);
         let owner = owner
@@ -73,9 +75,9 @@ impl<'a> SegmentPlan<'a> {
         name.map(String::as_str)
     }
 
-    /// Adds the spans that these versions of catalog records define to the manifest, and returns the file of the
-    /// versions that belong in the segment. They must be in file order, and follow the records of their databases
-    /// unless those are older than the segment.
+    /// Adds the spans that these versions of catalog records define to the manifest, and returns the file of
+    /// the versions that belong in the segment. They must be in file order, and follow the records of their
+    /// databases unless the database records are older than the segment.
     ///
     /// # Errors
     ///
@@ -103,8 +105,8 @@ impl<'a> SegmentPlan<'a> {
                 Some(CatalogChange::PutProgram(..) | CatalogChange::PutSpatialSystems(_)) | None => true,
                 Some(_) => scope.is_everything(),
             };
-            // The key of an account or program contains its name, so omit those outside the scope. A table renamed
-            // out of the scope is recorded as dropped.
+            // The key of an account or program contains its name, so omit those outside the scope. A table
+            // renamed out of the scope is recorded as dropped.
             let is_included = scope.is_everything()
                 || match meta::database_of_program(&key) {
                     Some(id) => self.database_name(id).is_some_and(|name| scope.has_programs(case, name)),

@@ -1,9 +1,9 @@
 //! Writes a backup segment. The stores scan, sort and compress the data. The SQL server seals and uploads
 //! their files, so the stores need neither credentials nor a shared directory.
 //!
-//! A log segment takes the changes of the catalog and of existing spans from a change feed instead, and lists only
-//! the spans that have changed. Their blocks may overlap, and are listed oldest first, which is the order in which a
-//! restore applies them.
+//! A log segment takes the changes of the catalog and of existing spans from a change feed instead, and lists
+//! only the spans that have changed. Their blocks may overlap, and are listed oldest first, which is the
+//! order in which a restore applies them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -51,8 +51,8 @@ const FILE_BYTES: usize = 16 << 20;
 const FILE_AGE: Duration = Duration::from_secs(2);
 /// Size of the changes from a feed that are sorted and compressed together.
 const CHANGES_BYTES: usize = 8 << 20;
-/// Time after which a log segment stops waiting for the change feed and is exported by the stores. The feed may have
-/// to catch up first, so the lag of the log is added, up to `FEED_TIMEOUT_MAX`.
+/// Time after which a log segment stops waiting for the change feed and is exported by the stores. The feed
+/// may have to catch up first, so the lag of the log is added, up to `FEED_TIMEOUT_MAX`.
 const FEED_TIMEOUT: Duration = Duration::from_secs(30);
 const FEED_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
@@ -108,7 +108,8 @@ pub fn back_up<'a>(
                     write(catalog, &storage, &scope, segment, previous_segment, &progress, None),
                 )
                 .await?;
-            // Only now does the location have a segment of the new timeline, on which later ones can build.
+            // Only now does the location have a segment of the new timeline, on which later segments can
+            // build.
             if is_forked {
                 storage.put_metadata(&metadata).await?;
             }
@@ -150,8 +151,8 @@ pub fn back_up<'a>(
     })
 }
 
-/// Opens or initializes the location. A location holds one scope of one cluster, which may have had another ID before a
-/// recovery.
+/// Opens or initializes the location. A location holds one scope of one cluster, which may have had another
+/// ID before a recovery.
 async fn open_location(
     backup: &Backup,
     policy: &StoragePolicy,
@@ -177,8 +178,9 @@ async fn open_location(
     }
 }
 
-/// Chooses the segment to write, possibly an interrupted one, and returns it with its predecessor. If the location
-/// `is_forked`, its segments are from before a recovery, and the new one neither builds on them nor overlaps them.
+/// Chooses the segment to write, possibly an interrupted segment, and returns it with its predecessor. If the
+/// location `is_forked`, its segments are from before a recovery, and the new segment neither builds on them
+/// nor overlaps them.
 async fn choose_segment(
     storage: &BackupStorage,
     kind: BackupKind,
@@ -276,13 +278,13 @@ struct SegmentWriter<'a> {
     parts: Mutex<Vec<(SpanId, KeyRange)>>,
 }
 
-/// Writes a segment, or the parts that an interrupted attempt left out. `feed` carries the change feed from one
-/// log segment to the next. Without it, the stores export everything.
+/// Writes a segment, or the parts that an interrupted attempt left out. `feed` carries the change feed from
+/// one log segment to the next. Without it, the stores export everything.
 ///
 /// # Errors
 ///
-/// Fails if an export request or the backup storage fails, or an uploaded file is missing. `LateCommit` means that the
-/// earlier segments may be incomplete.
+/// Fails if an export request or the backup storage fails, or an uploaded file is missing. `LateCommit` means
+/// that the earlier segments may be incomplete.
 pub async fn write(
     catalog: &Catalog,
     storage: &BackupStorage,
@@ -376,8 +378,9 @@ impl SegmentWriter<'_> {
         span.blocks.extend(range.block);
     }
 
-    /// Exports the catalog records as of the start of the segment and their later versions, which adds all spans to
-    /// the manifest. The last blocks stay in `file`. An interrupted backup repeats this, so no checkpoint lists them.
+    /// Exports the catalog records as of the start of the segment and their later versions, which adds all
+    /// spans to the manifest. The last blocks stay in `file`. An interrupted backup repeats this, so no
+    /// checkpoint lists them.
     async fn export_catalog(&self, plan: &mut SegmentPlan<'_>, file: &mut DataFile) -> Result<()> {
         for mut rest in definitions::catalog_ranges() {
             while !rest.is_empty() {
@@ -398,8 +401,8 @@ impl SegmentWriter<'_> {
         Ok(())
     }
 
-    /// Writes the changes of the catalog and of all spans that are not copied in full, and returns the cursor for the
-    /// next segment. Returns `None` if the stores must export those.
+    /// Writes the changes of the catalog and of all spans that are not copied in full, and returns the cursor
+    /// for the next segment. Returns `None` if the stores must export the changes instead.
     async fn read_feed(
         &self,
         client: &Client,
@@ -420,7 +423,7 @@ impl SegmentWriter<'_> {
                 Ok(batch) => batch,
                 Err(error @ Error::LateCommit { .. }) => return Err(error),
                 Err(error) => {
-                    // The exported blocks follow those that are already written, and supersede them.
+                    // The exported blocks follow the blocks that are already written, and supersede them.
                     tracing::info!(%error, "continuous backup scans for changes instead of reading the change feed");
                     return Ok(None);
                 }
@@ -442,8 +445,8 @@ impl SegmentWriter<'_> {
         }
     }
 
-    /// Writes consecutive changes of the feed as one file. Those of other spans are left out, because such a span is
-    /// copied in full once it is in use.
+    /// Writes consecutive changes of the feed as one file. The changes of other spans are left out, because
+    /// such a span is copied in full once it is in use.
     async fn write_changes(&self, plan: &mut SegmentPlan<'_>, changes: Vec<KeyChange>) -> Result<()> {
         let (rows, records): (Vec<KeyChange>, Vec<KeyChange>) =
             changes.into_iter().partition(|change| change.key.starts_with(TABLES));
@@ -478,8 +481,8 @@ impl SegmentWriter<'_> {
             .collect()
     }
 
-    /// Reuses the ranges that an earlier attempt exported and queues the rest. `only_full` leaves out the spans whose
-    /// changes came from the feed. Returns whether there is any span to export.
+    /// Reuses the ranges that an earlier attempt exported and queues the rest. `only_full` leaves out the
+    /// spans whose changes came from the feed. Returns whether there is any span to export.
     async fn find_parts(&self, client: &Client, only_full: bool) -> Result<bool> {
         let spans = self.spans(|span| span.is_full || !only_full);
         if spans.is_empty() {

@@ -1,5 +1,6 @@
-//! Gaps in a backup location. A continuous backup that has missed a late commit leaves a record there, so that the gap
-//! is known after its task has been deleted, and to other clusters. Only a later full backup closes the gap.
+//! Gaps in a backup location. A continuous backup that has missed a late commit leaves a record there, so
+//! that the gap is known after its task has been deleted, and to other clusters. Only a later full backup
+//! closes the gap.
 
 use rutile_error::Result;
 use rutile_proto::ids::Timestamp;

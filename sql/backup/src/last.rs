@@ -1,4 +1,5 @@
-//! The cluster's most recent backup. The history of tasks is pruned, so it has a record of its own, at the key `m/B`.
+//! The cluster's most recent backup. The history of tasks is pruned, so it has a record of its own, at the
+//! key `m/B`.
 
 use rutile_client::Client;
 use rutile_cluster::records;
@@ -22,7 +23,7 @@ impl LastBackup {
         records::scan_records(client, KEY).await
     }
 
-    /// Records a finished backup, unless a later one is known. A failure does not fail the backup.
+    /// Records a finished backup, unless a later backup is known. A failure does not fail the backup.
     pub(super) async fn record(&self, client: &Client) {
         let newer = |stored: Option<LastBackup>| {
             Some(stored.filter(|stored| stored.ts > self.ts).unwrap_or_else(|| self.clone()))

@@ -1,5 +1,5 @@
-//! BACKUP and RESTORE; EXPORT, which shares their locations and progress reports; and CLONE, which restores from the
-//! cluster itself.
+//! BACKUP and RESTORE; EXPORT, which shares their locations and progress reports; and CLONE, which restores
+//! from the cluster itself.
 //!
 //! A backup location holds *segments*, each of which covers the changes between two timestamps. A full backup
 //! starts from nothing, an incremental backup has the latest version of each changed key, and a log segment
@@ -69,8 +69,8 @@ fn collected_error(ts: Timestamp) -> Error {
     backup_error(format!("the versions at {} have been garbage collected or purged", format_utc(ts)))
 }
 
-/// Returns whether data that a segment needs is gone, which can happen once its service safe point has expired. A purge
-/// does not wait for GC.
+/// Returns whether data that a segment needs is gone, which can happen once its service safe point has
+/// expired. A purge does not wait for GC.
 async fn is_lost(client: &Client, segment: Segment) -> Result<bool> {
     // Only a log reads the tables that were dropped before its end.
     let oldest_schema = Timestamp(if segment.is_log { segment.from } else { segment.to });

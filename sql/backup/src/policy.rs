@@ -1,6 +1,7 @@
 //! The storage locations that a SQL server may use, as its configuration defines them.
 //!
-//! The allowlist is compared with the parsed parts of a URL from which requests are built, never with its text.
+//! The allowlist is compared with the parsed parts of a URL from which requests are built, never with its
+//! text.
 
 use std::path::PathBuf;
 
@@ -25,7 +26,8 @@ impl StoragePolicy {
     ///
     /// # Errors
     ///
-    /// Returns a message about the first invalid entry. It does not quote the entry, which may contain credentials.
+    /// Returns a message about the first invalid entry. It does not quote the entry, which may contain
+    /// credentials.
     pub fn validate(&self) -> std::result::Result<(), String> {
         match self.allowlist.iter().flatten().position(|text| Entry::parse(text).is_none()) {
             None => Ok(()),
@@ -110,7 +112,8 @@ impl Entry {
             Entry::Prefix(allowed) => allowed,
         };
         let is_same = |name: &str| allowed.option(name) == wanted.option(name);
-        // Without an endpoint, the region is part of the host name, where `s3-eu-west-1` would name another bucket.
+        // Without an endpoint, the region is part of the host name, where `s3-eu-west-1` would name another
+        // bucket.
         let is_region_allowed = is_same("region")
             || allowed.option("region").is_none()
                 && (wanted.endpoint().is_some() || wanted.option("region").is_some_and(is_aws_region));
@@ -118,7 +121,8 @@ impl Entry {
             && wanted.prefix.prefix_matches(&allowed.prefix)
             && allowed.endpoint() == wanted.endpoint()
             && is_same("account-name")
-            // With an endpoint, this leaves the bucket out of requests, so the prefix would be taken for the bucket.
+            // With an endpoint, this leaves the bucket out of requests, so the prefix would be taken for the
+            // bucket.
             && is_same("virtual-hosted-style-request")
             && is_region_allowed
     }

@@ -88,8 +88,8 @@ pub async fn name_case_of(url: &str, policy: &StoragePolicy) -> Result<Option<Na
 ///
 /// # Errors
 ///
-/// Fails if the backup is missing, corrupt or has a different password or `lower_case_table_names`, a target table exists, or the
-/// statement is cancelled.
+/// Fails if the backup is missing, corrupt or has a different password or `lower_case_table_names`, a target
+/// table exists, or the statement is cancelled.
 pub fn restore<'a>(
     backup: &'a Backup,
     renamed: Option<&'a ObjectName>,
@@ -242,14 +242,15 @@ fn resolve_timestamp(
     Ok(restorable)
 }
 
-/// Identifies a list of blocks. A full backup that finishes between two attempts changes the list of the same timestamp.
+/// Identifies a list of blocks. A full backup that finishes between two attempts changes the list of the same
+/// timestamp.
 fn fingerprint(blocks: &[(BackupBlock, bool)]) -> usize {
     let mut hasher = crc32fast::Hasher::new();
     blocks.iter().for_each(|(block, _)| hasher.update(block.name().as_bytes()));
     hasher.finalize() as usize
 }
 
-/// Maps the backed-up table IDs to the new ones.
+/// Maps the backed-up table IDs to the new IDs.
 fn new_ids(target: &RestoreTarget) -> HashMap<TableId, TableId> {
     let pairs = target.tables.iter().flat_map(|table| {
         table
@@ -272,7 +273,8 @@ fn sequences(target: &RestoreTarget, bounds: &Writes) -> Writes {
 }
 
 impl Restorer<'_> {
-    /// Returns the catalog records in key order, and the bounds of the sequences. Neither keeps a block in memory.
+    /// Returns the catalog records in key order, and the bounds of the sequences. Neither keeps a block in
+    /// memory.
     async fn catalog(&self, segments: &[Segment]) -> Result<(Vec<CatalogChange>, Writes)> {
         let layers = layers(&self.storage, segments, self.ts, vec![CATALOG.to_owned()]).await?;
         let blocks: Vec<BackupBlock> = layers.into_values().flatten().flat_map(|span| span.blocks).collect();

@@ -29,8 +29,9 @@ const READER_TTL_S: i64 = 600;
 /// Number of directories that are deleted concurrently.
 const CONCURRENCY: usize = 8;
 
-/// Divides the segments, which are in the order of [`Segment::list`], into those that are needed to restore any time
-/// from `horizon` on, and the rest in the order of their deletion. The newest state is always kept.
+/// Divides the segments, which are in the order of [`Segment::list`], into the segments that are needed to
+/// restore any time from `horizon` on, and the rest in the order of their deletion. The newest state is
+/// always kept.
 fn split_expired(segments: &[Segment], horizon: Timestamp) -> (&[Segment], &[Segment]) {
     let mut needed_from = u64::MAX;
     for (index, segment) in segments.iter().enumerate() {
@@ -43,8 +44,8 @@ fn split_expired(segments: &[Segment], horizon: Timestamp) -> (&[Segment], &[Seg
     (segments, &[])
 }
 
-/// Applies a retention period to a location. Returns the earliest time that it can still restore, or `None` if a restore
-/// has put off the deletion.
+/// Applies a retention period to a location. Returns the earliest time that it can still restore, or `None`
+/// if a restore has put off the deletion.
 ///
 /// # Errors
 ///
@@ -54,8 +55,8 @@ pub(super) async fn expire(
     storage: &BackupStorage,
     retention_s: u64,
 ) -> Result<Option<Timestamp>> {
-    // The order matters. The writer of a listed directory has failed, is still in progress in the second step, or has a
-    // manifest in the third.
+    // The order matters. The writer of a listed directory has failed, is still in progress in the second
+    // step, or has a manifest in the third.
     let mut directories: Vec<(&'static str, u64)> = Vec::new();
     for parent in ["data", NOTES, LOG_NOTES] {
         for name in storage.directories(parent).await? {
@@ -94,7 +95,8 @@ pub(super) async fn expire(
 ///
 /// # Errors
 ///
-/// As [`expire`]. Also fails if the location has a task, because only its own period may limit what it can restore.
+/// As [`expire`]. Also fails if the location has a task, because only its own period may limit what it can
+/// restore.
 pub(super) async fn expire_once(client: &Client, storage: &BackupStorage, retention_s: u64) -> Result<()> {
     if BackupTask::read(client, &storage.location).await?.is_some() {
         return Err(storage.error("has a schedule or a continuous backup, so RETENTION is ignored"));
@@ -111,7 +113,7 @@ async fn oldest_in_use(client: &Client, location: &str) -> Result<Timestamp> {
     Ok(held.chain(task.as_ref().map(BackupTask::oldest_in_use)).min().unwrap_or(Timestamp::MAX))
 }
 
-/// Checks that a full backup has all its files, before it replaces the older ones.
+/// Checks that a full backup has all its files, before it replaces the older backups.
 async fn check_complete(storage: &BackupStorage, full: Segment) -> Result<()> {
     match full.missing_file(storage, &full.manifest(storage).await?).await? {
         Some(file) => Err(storage.error(format!("is missing {file}, so older backups are kept"))),
@@ -132,7 +134,7 @@ async fn delete_files(storage: &BackupStorage, directory: String) -> Result<()> 
     storage.remove_directory(&directory).await
 }
 
-/// Returns whether a restore is reading the location, and deletes the objects of those that have died.
+/// Returns whether a restore is reading the location, and deletes the objects of the restores that have died.
 async fn has_readers(storage: &BackupStorage) -> Result<bool> {
     if storage.list(READERS).await?.is_empty() {
         return Ok(false);
@@ -184,7 +186,8 @@ mod tests {
 
     use super::*;
 
-    /// Builds a location in which each segment is a full backup or builds on a recent segment, so that chains may overlap.
+    /// Builds a location in which each segment is a full backup or builds on a recent segment, so that chains
+    /// may overlap.
     fn location(steps: &[(u8, u64, usize)]) -> Vec<Segment> {
         let mut segments = vec![Segment { from: 0, to: 1, is_log: false }];
         for &(kind, length, back) in steps {

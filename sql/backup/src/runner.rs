@@ -1,14 +1,16 @@
 //! Runs the [backup tasks](super::task) on the SQL server to which they are assigned.
 //!
-//! A task names its runner. Another server takes over only when that one has given up the task or lost its lease, and a
-//! runner stops when either happens. Every change of the record checks the runner. A server that was paused may still
-//! write the same segment as its successor, which is harmless.
+//! A task names its runner. Another server takes over only when the runner has given up the task or lost its
+//! lease, and a runner stops when either happens. Every change of the record checks the runner. A server that
+//! was paused may still write the same segment as its successor, which is harmless.
 //!
-//! A task has three loops, so that none delays the others: the log, full and incremental backups, and retention. The
-//! bounds of a segment are stored before it is written, so the next attempt finds its checkpoints.
+//! A task has three loops, so that none delays the others: the log, full and incremental backups, and
+//! retention. The bounds of a segment are stored before it is written, so the next attempt finds its
+//! checkpoints.
 //!
-//! Until a log segment is written, the log is just the stores' MVCC versions, protected from GC by a service safe point
-//! that progress renews. If it expires, the log starts again from a full backup, and the task reports the gap.
+//! Until a log segment is written, the log is just the stores' MVCC versions, protected from GC by a service
+//! safe point that progress renews. If it expires, the log starts again from a full backup, and the task
+//! reports the gap.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -44,7 +46,8 @@ const LEASE_POLL: Duration = Duration::from_millis(100);
 /// Retention runs ten times per period, and at least once in this time.
 const RETENTION_INTERVAL_S_MAX: u64 = 3600;
 const RETENTION_RETRY_S: u64 = 60;
-/// Number of attempts after which the stores export a log segment. Unlike reading the feed, that has checkpoints.
+/// Number of attempts after which the stores export a log segment. Unlike reading the feed, that has
+/// checkpoints.
 const FEED_ATTEMPTS_MAX: u32 = 3;
 /// File size after a failure, which may have been an upload that took longer than a request may.
 const RETRY_FILE_BYTES_MAX: usize = 1 << 20;
@@ -72,7 +75,7 @@ pub fn run_tasks(catalog: Arc<Catalog>, policy: StoragePolicy) -> BoxFuture<'sta
     })
 }
 
-/// Returns the tasks that this server should run, and those that it has yet to give up.
+/// Returns the tasks that this server should run, and the tasks that it has yet to give up.
 async fn assigned_tasks(catalog: &Catalog) -> Result<Vec<BackupTask>> {
     let mut tasks = BackupTask::list(catalog.client()).await?;
     let is_assigned =
@@ -210,7 +213,8 @@ impl Runner<'_> {
         self.storage.as_ref().map_err(Error::clone)
     }
 
-    /// Returns whether a segment can follow the task's last one. Fails if the location is unreachable or has been replaced.
+    /// Returns whether a segment can follow the task's last segment. Fails if the location is unreachable or
+    /// has been replaced.
     async fn can_continue(&self, task: &BackupTask) -> Result<bool> {
         if !self.storage()?.exists(&task.last.name()).await? {
             self.storage()?.check_identity(task.cluster_id, &task.scope).await?;
@@ -286,7 +290,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Writes the next log segment. Returns whether the one after it is already due.
+    /// Writes the next log segment. Returns whether the following segment is already due.
     async fn write_log_segment(&self, changes: &mut Option<ChangeCursor>) -> Result<bool> {
         let task = self.task().await?;
         if task.is_stopped() {
@@ -355,7 +359,8 @@ impl Runner<'_> {
         let key = task::key(self.location);
         let error = format!("stopped: {cause}. Run BACKUP again");
         let client = self.client.clone();
-        // The next segment would continue after the gap, so this must not give up, even if the runner is dropped.
+        // The next segment would continue after the gap, so this must not give up, even if the runner is
+        // dropped.
         let stored = tokio::spawn(async move {
             loop {
                 match store_incident(&client, &key, commit_ts, &error).await {
@@ -429,7 +434,8 @@ impl Runner<'_> {
         self.holds.snapshot.release().await
     }
 
-    /// Returns the backup in progress if it can be resumed, or stores a new one. Returns `None` if that has to wait.
+    /// Returns the backup in progress if it can be resumed, or stores a new backup. Returns `None` if the new
+    /// backup has to wait.
     async fn choose_snapshot(&self, task: &BackupTask, now: Timestamp) -> Result<Option<Segment>> {
         if let Some(segment) = task.state.snapshot
             && !is_lost(self.client, segment).await?
@@ -439,7 +445,8 @@ impl Runner<'_> {
         }
         let mut segment = Segment { to: now.0, from: 0, is_log: false };
         if !task.schedule.is_periodic && !task.state.needs_base {
-            // Retention can cut the location only at the end of a log segment. An older end would not count as the run.
+            // Retention can cut the location only at the end of a log segment. An older end would not count
+            // as the run.
             if !task.last.is_log || task.schedule.due(task.until()).is_none() {
                 return Ok(None);
             }

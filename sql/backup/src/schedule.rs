@@ -1,4 +1,5 @@
-//! The schedule of a backup task, and the decisions that follow from it. Times are the physical parts of timestamps.
+//! The schedule of a backup task, and the decisions that follow from it. Times are the physical parts of
+//! timestamps.
 
 use rutile_error::Result;
 use rutile_parser::ast::{BackupKind, BackupOptions};
@@ -15,7 +16,8 @@ const DAY_S: u64 = 86_400;
 const PERIOD_S_MAX: u64 = 36_500 * DAY_S;
 /// The interval between full backups that a retention period implies, unless the period is shorter.
 const FULL_INTERVAL_S: u64 = 7 * DAY_S;
-/// A log that is behind advances by at least this much per segment, and by at least its lag divided by `LOG_STEPS`.
+/// A log that is behind advances by at least this much per segment, and by at least its lag divided by
+/// `LOG_STEPS`.
 const LOG_STEP_MS: u64 = 30_000;
 const LOG_STEPS: u64 = 8;
 
@@ -26,7 +28,8 @@ struct Timer {
     due_ms: u64,
 }
 
-/// The kinds of backups that a task takes, and their times. The default is a log without further full backups.
+/// The kinds of backups that a task takes, and their times. The default is a log without further full
+/// backups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
     /// Whether the task writes only full and incremental backups, and no log.
@@ -99,7 +102,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the time of the next full or incremental backup. It is in the past while that is running or failing.
+    /// Returns the time of the next full or incremental backup. It is in the past while that backup is
+    /// running or failing.
     pub fn next_run(&self) -> Option<Timestamp> {
         let due_ms = self.incremental.iter().chain(&self.full).map(|timer| timer.due_ms).min()?;
         Some(Timestamp::compose(due_ms, 0))
@@ -134,7 +138,8 @@ impl std::fmt::Display for Schedule {
     }
 }
 
-/// Returns the end of the log segment after `from`. A backlog is divided, so that a failure repeats only one part.
+/// Returns the end of the log segment after `from`. A backlog is divided, so that a failure repeats only one
+/// part.
 pub(super) fn log_step(from: Timestamp, now: Timestamp) -> Timestamp {
     let lag_ms = now.physical_ms().saturating_sub(from.physical_ms());
     now.min(Timestamp::compose(from.physical_ms() + LOG_STEP_MS.max(lag_ms / LOG_STEPS), 0))

@@ -14,8 +14,8 @@ use rutile_proto::reserved;
 use rutile_schema::model::{InfoSchema, TableId, TableInfo, TableKind};
 use serde::{Deserialize, Serialize};
 
-/// The databases or tables of a backup, by the [keys](NameCase::key) of their names under the rules of the backup. An empty scope means everything, including accounts and
-/// plan bindings.
+/// The databases or tables of a backup, by the [keys](NameCase::key) of their names under the rules of the
+/// backup. An empty scope means everything, including accounts and plan bindings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupScope(BTreeSet<(String, Option<String>)>);
 
@@ -104,7 +104,8 @@ impl BackupScope {
         ranges
     }
 
-    /// Returns whether the scope names a system database or a built-in table or view, which have no stored rows.
+    /// Returns whether the scope names a system database or a built-in table or view, which have no stored
+    /// rows.
     pub fn names_system_object(&self, schema: &InfoSchema) -> bool {
         self.0.iter().any(|(database, table)| match table {
             Some(table) => schema.permanent(database, table).is_some_and(|table| table.id.0 < 0),

@@ -51,8 +51,8 @@ pub struct SpanBackup {
     /// Whether the span is complete without earlier segments.
     #[serde(rename = "is_whole")]
     pub is_full: bool,
-    /// Set in the catalog's span if the manifest may leave out spans that were in use at the start of the segment
-    /// and have no version in it.
+    /// Set in the catalog's span if the manifest may leave out spans that were in use at the start of the
+    /// segment and have no version in it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub omits_unchanged: bool,
     /// Checksum of all of the span's pairs at the end of the segment, changed or not. Not set in log
@@ -159,8 +159,8 @@ impl Segment {
         Ok(missing.pop_first().cloned())
     }
 
-    /// Lists the segments of a location, newest first. A full backup precedes the other segments with the same end, so a
-    /// restore does not read those.
+    /// Lists the segments of a location, newest first. A full backup precedes the other segments with the
+    /// same end, so a restore does not read the other segments.
     ///
     /// # Errors
     ///
@@ -221,7 +221,8 @@ pub async fn layers(
     Ok(search.layers)
 }
 
-/// Collects the layers of spans from the manifests, newest first. A manifest takes time only for the spans that it lists.
+/// Collects the layers of spans from the manifests, newest first. A manifest takes time only for the spans
+/// that it lists.
 struct LayerSearch {
     /// For each incomplete span, the timestamp up to which data is still missing, unless `ceiling` is lower.
     missing: BTreeMap<SpanId, u64>,

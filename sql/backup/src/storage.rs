@@ -49,7 +49,8 @@ pub struct BackupMetadata {
     format: u32,
     pub cluster_id: u64,
     pub scope: BackupScope,
-    /// The cluster's `lower_case_table_names`. The lack of this field identifies a backup of a release before 0.5.0.
+    /// The cluster's `lower_case_table_names`. The lack of this field identifies a backup of a release before
+    /// 0.5.0.
     #[serde(rename = "lower_case_table_names")]
     pub name_case: NameCase,
     /// The key derivation salt, if the backup is encrypted.
@@ -98,7 +99,8 @@ impl BackupStorage {
     ///
     /// # Errors
     ///
-    /// Fails if the URL, its scheme or its options are invalid or not allowed, or if the policy excludes the location.
+    /// Fails if the URL, its scheme or its options are invalid or not allowed, or if the policy excludes the
+    /// location.
     pub fn open(url: &str, policy: &StoragePolicy) -> Result<BackupStorage> {
         let (url, location) = BackupStorage::parse_location(url)?;
         let (store, backup_dir): (Arc<dyn ObjectStore>, _) = match url.scheme() {
@@ -215,8 +217,8 @@ impl BackupStorage {
         Ok(metadata)
     }
 
-    /// Claims an empty location by writing an object whose name is unique to the caller. Of several concurrent
-    /// callers, at most one succeeds, because each lists the location after its own write.
+    /// Claims an empty location by writing an object whose name is unique to the caller. Of several
+    /// concurrent callers, at most one succeeds, because each lists the location after its own write.
     ///
     /// # Errors
     ///

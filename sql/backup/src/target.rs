@@ -55,18 +55,19 @@ pub struct RestoreTarget {
     global_objects: Vec<CatalogChange>,
     /// Whether accounts are restored, and were backed up with `partial_revokes` on.
     partial_revokes: bool,
-    /// The foreign keys that are dropped because their parents are not restored and may have lost rows since, and the
-    /// objects of a copy that may reach outside it.
+    /// The foreign keys that are dropped because their parents are not restored and may have lost rows since,
+    /// and the objects of a copy that may reach outside it.
     pub warnings: Vec<Error>,
 }
 
 impl RestoreTarget {
     /// Selects and renames the objects in `scope`. `records` is the catalog of the backup, whose names follow
-    /// `backup_case`. Those of the cluster follow `case`.
+    /// `backup_case`. The names in the cluster follow `case`.
     ///
     /// # Errors
     ///
-    /// Fails if the backup does not contain everything in the scope, or if two of its names are the same in the cluster.
+    /// Fails if the backup does not contain everything in the scope, or if two of its names are the same in
+    /// the cluster.
     pub fn new(
         records: Vec<CatalogChange>,
         backup_case: NameCase,
@@ -154,7 +155,7 @@ impl RestoreTarget {
             });
             for program in backup_schema.programs(entry.info.id).filter(|_| is_whole) {
                 let mut program = StoredProgram::clone(program);
-                // The events of a copy must not run beside those of the original.
+                // The events of a copy must not run beside the events of the original.
                 if let ProgramDetail::Event(event) = &mut program.detail
                     && is_renamed
                 {
@@ -232,8 +233,8 @@ impl RestoreTarget {
         self.tables.iter().flat_map(|table| table.new.physical_ids())
     }
 
-    /// Checks that no restored table exists already. A restore never replaces a table, and adds to a database of
-    /// another letter case only if the statement names it.
+    /// Checks that no restored table exists already. A restore never replaces a table, and adds to a database
+    /// of another letter case only if the statement names it.
     ///
     /// # Errors
     ///
@@ -258,8 +259,8 @@ impl RestoreTarget {
         Ok(())
     }
 
-    /// Returns the catalog changes that atomically publish all restored objects. A stored program whose name is
-    /// in use is skipped, and row expiry is disabled. Both are reported in `warnings`.
+    /// Returns the catalog changes that atomically publish all restored objects. A stored program whose name
+    /// is in use is skipped, and row expiry is disabled. Both are reported in `warnings`.
     ///
     /// # Errors
     ///

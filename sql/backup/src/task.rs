@@ -1,7 +1,9 @@
-//! Backup tasks: the continuous and the scheduled backups, at most one per location. A task is stored as JSON under the
-//! key `mbackup` + location, with everything that a [runner](super::runner) needs to go on after a crash.
+//! Backup tasks: the continuous and the scheduled backups, at most one per location. A task is stored as JSON
+//! under the key `mbackup` + location, with everything that a [runner](super::runner) needs to go on after a
+//! crash.
 //!
-//! A late commit or a recovery of the cluster stops a task until a BACKUP statement starts it again from a full backup.
+//! A late commit or a recovery of the cluster stops a task until a BACKUP statement starts it again from a
+//! full backup.
 
 use rutile_client::Client;
 use rutile_cluster::records;
@@ -23,8 +25,8 @@ use crate::storage::PENDING;
 
 const PREFIX: &[u8] = rutile_proto::reserved::LOG_BACKUPS;
 
-/// A continuous or scheduled backup. Its credentials and encryption key are stored with the same protection as the
-/// rows that they guard.
+/// A continuous or scheduled backup. Its credentials and encryption key are stored with the same protection
+/// as the rows that they guard.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct BackupTask {
     #[serde(rename = "place")]
@@ -213,8 +215,8 @@ pub(super) async fn incident(client: &Client, location: &str) -> Result<Option<I
     Ok(BackupTask::read(client, location).await?.and_then(|task| task.incident))
 }
 
-/// Defines the location's task, which starts from segment `last`. An existing log that can still continue from its own
-/// position does so, with the new credentials and schedule.
+/// Defines the location's task, which starts from segment `last`. An existing log that can still continue
+/// from its own position continues from there, with the new credentials and schedule.
 pub(super) async fn begin(
     client: &Client,
     backup: &Backup,
@@ -280,8 +282,8 @@ pub(super) async fn begin(
     ServiceSafePoint::new(client, "backup", location).release().await
 }
 
-/// Stops the tasks that began before the cluster was recovered. Their locations may hold writes that the cluster has
-/// lost, which further segments would hide.
+/// Stops the tasks that began before the cluster was recovered. Their locations may hold writes that the
+/// cluster has lost, which further segments would hide.
 ///
 /// # Errors
 ///
@@ -303,7 +305,8 @@ pub async fn enter_timeline(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Executes BACKUP STOP: deletes the location's task and releases its safe points. Returns whether it had a task.
+/// Executes BACKUP STOP: deletes the location's task and releases its safe points. Returns whether it had a
+/// task.
 ///
 /// # Errors
 ///

@@ -66,7 +66,8 @@ fn type_max(table: &TableInfo) -> u64 {
     table.auto_column().map_or(u64::MAX, |(_, column)| counter_max(column))
 }
 
-/// Returns an operation on a table's counter, which also raises it to the table's `AUTO_INCREMENT = n` option.
+/// Returns an operation on a table's counter, which also raises it to the table's `AUTO_INCREMENT = n`
+/// option.
 fn demand(table: &TableInfo, min: u64, count: u64, series: Series) -> Demand {
     Demand { min: min.max(table.auto_increment).max(1), count, series, type_max: type_max(table) }
 }
@@ -74,7 +75,7 @@ fn demand(table: &TableInfo, min: u64, count: u64, series: Series) -> Demand {
 /// Allocates `count` consecutive values of a series, and returns the interval that contains them. They are at
 /// least `min` and the table's `AUTO_INCREMENT = n` option. There are fewer if the sequence ends first.
 ///
-/// If `txn` has no start timestamp yet, it may get one, in the same round trip.
+/// If `txn` has no start timestamp yet, it may get its start timestamp in the same round trip.
 ///
 /// # Errors
 ///
@@ -101,7 +102,8 @@ pub fn has_passed(catalog: &Catalog, table: &TableInfo, value: u64) -> bool {
     catalog.counters.has_passed(CounterId::of(table), value)
 }
 
-/// Records that an explicit value was stored, so that values generated later are larger. `txn` is as in [`allocate`].
+/// Records that an explicit value was stored, so that values generated later are larger. `txn` is as in
+/// [`allocate`].
 ///
 /// # Errors
 ///
@@ -177,7 +179,7 @@ pub async fn next_row_id(client: &Client, table: TableId) -> Result<i64> {
     Ok(value)
 }
 
-/// Replaces `range` with row ids above all reserved ones. This is rare, so the future is boxed to keep the
+/// Replaces `range` with row ids above all reserved row ids. This is rare, so the future is boxed to keep the
 /// per-row callers' futures small.
 fn reserve_row_ids<'a>(
     client: &'a Client,
@@ -220,7 +222,8 @@ pub fn to_number(value: &Datum) -> Option<i128> {
     }
 }
 
-/// Returns the value that the counter must pass once a column has stored `value`, or 0 if that is NULL or negative.
+/// Returns the value that the counter must pass once a column has stored `value`, or 0 if `value` is NULL or
+/// negative.
 pub fn to_counter(value: &Datum, column: &ColumnInfo) -> u64 {
     let number = to_number(value).map_or(0, |number| number.clamp(0, i128::from(u64::MAX)) as u64);
     column.auto_random.map_or(number, |layout| layout.counter_of(number))
@@ -240,8 +243,8 @@ pub fn to_datum(value: u64, ty: &FieldType) -> Result<Datum> {
     }
 }
 
-/// Returns the handle of the row with this value in the first column of the primary key, or the start of the handles of
-/// all such rows if the key has more columns.
+/// Returns the handle of the row with this value in the first column of the primary key, or the start of the
+/// handles of all such rows if the key has more columns.
 ///
 /// # Errors
 ///
@@ -280,8 +283,8 @@ pub async fn peek(catalog: &Catalog, table: &TableInfo) -> Result<u64> {
     Ok(next_unused(catalog, table).await?.min(type_max(table).max(table.auto_increment)))
 }
 
-/// Returns a value above all AUTO_INCREMENT values that any server has generated or stored so far. A table that
-/// replaces this one continues from it.
+/// Returns a value above all AUTO_INCREMENT values that any server has generated or stored so far. A table
+/// that replaces `table` continues from that value.
 ///
 /// # Errors
 ///

@@ -1,6 +1,6 @@
-//! Reads a change feed in consecutive time intervals, for continuous backup and online table rebuilds. Both fall
-//! back to scans for an interval that the feed does not deliver, but not after `LateCommit`: that concerns an earlier
-//! interval, which no scan repeats.
+//! Reads a change feed in consecutive time intervals, for continuous backup and online table rebuilds. Both
+//! fall back to scans for an interval that the feed does not deliver, but not after `LateCommit`: that
+//! concerns an earlier interval, which no scan repeats.
 
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ pub struct ChangeCursor {
 }
 
 impl ChangeCursor {
-    /// Returns a cursor for the changes in `ranges` after `since`, which is `previous` if that has stopped there.
-    /// Returns `None` if there are no ranges or the cluster has no change feed.
+    /// Returns a cursor for the changes in `ranges` after `since`, which is `previous` if that has stopped
+    /// there. Returns `None` if there are no ranges or the cluster has no change feed.
     ///
-    /// Ingested files are not reported, so the changes are complete only for the catalog and for tables and indexes
-    /// that are in use.
+    /// Ingested files are not reported, so the changes are complete only for the catalog and for tables and
+    /// indexes that are in use.
     pub fn resume(
         previous: Option<ChangeCursor>,
         client: &Client,
@@ -43,8 +43,8 @@ impl ChangeCursor {
         })
     }
 
-    /// Returns the next changes up to and including `until` in commit order, or `None` at the end of the interval.
-    /// A cursor that has not reached that end must not be resumed.
+    /// Returns the next changes up to and including `until` in commit order, or `None` at the end of the
+    /// interval. A cursor that has not reached that end must not be resumed.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! The master keys of the cluster's stores and PD members.
 //!
-//! A node's PD member may be a learner, which is not listed. It shares its process, and so its key, with a store.
+//! A node's PD member may be a learner, which is not listed. It shares its process, and so its key, with a
+//! store.
 
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ pub struct RowSize {
     pub index_bytes: f64,
 }
 
-/// The required detail of a table's size. Each level includes those before it.
+/// The required detail of a table's size. Each level includes the levels before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
     Rows,
@@ -28,8 +28,9 @@ pub enum Detail {
     IndexBytes,
 }
 
-/// Estimates the number of rows in a table, summed over its partitions, and the size of a row. The size is that of the
-/// first rows and index entries of the first partition that has any, or 0 if `detail` does not include it.
+/// Estimates the number of rows in a table, summed over its partitions, and the size of a row. The size is
+/// that of the first rows and index entries of the first partition that has any, or 0 if `detail` does not
+/// include it.
 ///
 /// # Errors
 ///

@@ -1,5 +1,5 @@
-//! Detection of TiDB's data in a TiKV cluster. Both systems store rows under `t` and a table ID, allocate these IDs
-//! independently and advance the same GC safe point, so each would destroy the other's data.
+//! Detection of TiDB's data in a TiKV cluster. Both systems store rows under `t` and a table ID, allocate
+//! these IDs independently and advance the same GC safe point, so each would destroy the other's data.
 
 use rutile_client::{Client, ScanOptions};
 use rutile_error::{Error, Result};
@@ -11,8 +11,9 @@ use crate::meta;
 /// Names of metadata that TiDB writes at bootstrap. Their keys start with `m` and the encoded name.
 const TIDB_METADATA: [&[u8]; 4] = [b"NextGlobalID", b"SchemaVersionKey", b"DBs", b"BootstrapKey"];
 
-/// Checks that a TiKV cluster holds neither TiDB's metadata nor a key under a table ID that is yet to be allocated.
-/// TiDB cannot run on Rutile's stores, where these keys are not checked because any client may write the former.
+/// Checks that a TiKV cluster holds neither TiDB's metadata nor a key under a table ID that is yet to be
+/// allocated. TiDB cannot run on Rutile's stores, where these keys are not checked because any client may
+/// write keys that look like TiDB's metadata.
 ///
 /// # Errors
 ///
@@ -21,7 +22,8 @@ pub async fn check(client: &Client) -> Result<()> {
     if !client.is_on_tikv() {
         return Ok(());
     }
-    // An ID is committed before any key is written under it, so one snapshot cannot show only the latter.
+    // An ID is committed before any key is written under it, so a snapshot that shows the key also shows the
+    // ID.
     let snapshot = client.snapshot(client.timestamp().await?);
     let mut first_unallocated = b"t".to_vec();
     codec::encode_i64(&mut first_unallocated, meta::last_id(&snapshot).await? + 1);

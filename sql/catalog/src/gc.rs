@@ -1,6 +1,6 @@
-//! Background deletion of the data of dropped tables and indexes that is not in the [recycle bin](crate::recycle_bin).
-//! Data is deleted once the GC safe point has passed the drop, so no reader can still need it. Only purged data is
-//! deleted earlier.
+//! Background deletion of the data of dropped tables and indexes that is not in the [recycle
+//! bin](crate::recycle_bin). Data is deleted once the GC safe point has passed the drop, so no reader can
+//! still need it. Only purged data is deleted earlier.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -24,8 +24,9 @@ const SURVEY_TIME_MAX: Duration = Duration::from_secs(20);
 /// Maximum length of [`DroppedTable::commits`].
 const INTERVALS_MAX: usize = 64;
 
-/// Returns whether none of the physical IDs has been purged. The caller must hold the GC safe point at a time when they
-/// were in use. A reader of the past calls this before and after it reads, since purged data reads as an empty table.
+/// Returns whether none of the physical IDs has been purged. The caller must hold the GC safe point at a time
+/// when they were in use. A reader of the past calls this before and after it reads, since purged data reads
+/// as an empty table.
 ///
 /// # Errors
 ///
@@ -36,8 +37,8 @@ pub async fn is_intact(catalog: &Catalog, ids: &[TableId]) -> Result<bool> {
     Ok(!dropped.iter().any(|dropped| matches!(dropped.deletion, Deletion::Purged | Deletion::Destroyed)))
 }
 
-/// Returns whether a change feed that has ended may have missed changes of `commit_ts` to these physical IDs, because
-/// they were purged. The caller must hold the GC safe point below that timestamp.
+/// Returns whether a change feed that has ended may have missed changes of `commit_ts` to these physical IDs,
+/// because they were purged. The caller must hold the GC safe point below that timestamp.
 ///
 /// # Errors
 ///
@@ -48,8 +49,8 @@ pub async fn has_lost_commit(client: &Client, ids: &[TableId], commit_ts: Timest
     Ok(intervals.any(|(first, last)| (*first..=*last).contains(&commit_ts.0)))
 }
 
-/// Returns whether purged data that was dropped after `ts` may have been destroyed. The GC safe point must not have
-/// passed `ts`.
+/// Returns whether purged data that was dropped after `ts` may have been destroyed. The GC safe point must
+/// not have passed `ts`.
 ///
 /// # Errors
 ///
@@ -65,9 +66,9 @@ pub async fn has_destroyed_since(client: &Client, ts: Timestamp) -> Result<bool>
     Ok(dropped.iter().any(|dropped| dropped.commits.is_some() && dropped.version > version))
 }
 
-/// Deletes the data of everything dropped at or before the GC safe point, and purged data that was dropped at or before
-/// `purge_until`. The binary log and backups must have passed that timestamp, since they do not call [`is_intact`].
-/// `is_full` tells that a disk is full.
+/// Deletes the data of everything dropped at or before the GC safe point, and purged data that was dropped at
+/// or before `purge_until`. The binary log and backups must have passed that timestamp, since they do not
+/// call [`is_intact`]. `is_full` tells that a disk is full.
 ///
 /// # Errors
 ///
@@ -107,7 +108,8 @@ pub fn delete_dropped_data(
                 client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
             let meta = Meta::new(&txn).await?;
             for dropped in ranges.iter().flat_map(|(_, dropped)| dropped) {
-                // Purged data is destroyed again at the safe point, in case a lagging replica has applied more of it.
+                // Purged data is destroyed again at the safe point, in case a lagging replica has applied
+                // more of it.
                 if dropped.version <= safe_version {
                     meta.delete_dropped(dropped)?
                 } else {
@@ -125,8 +127,8 @@ fn is_waiting(dropped: &DroppedTable) -> bool {
     dropped.deletion == Deletion::Purged && dropped.commits.is_none()
 }
 
-/// Records what is about to be lost with the purged data of these schema versions. `period` must cover its retained
-/// history. Returns all deletion records.
+/// Records what is about to be lost with the purged data of these schema versions. `period` must cover its
+/// retained history. Returns all deletion records.
 async fn announce_destruction(
     client: &Client,
     versions: RangeInclusive<i64>,
@@ -163,7 +165,8 @@ async fn announce_destruction(
     Ok(others)
 }
 
-/// Returns, for each table in `ranges`, intervals that cover the commit timestamps of its changes in `(since, until]`.
+/// Returns, for each table in `ranges`, intervals that cover the commit timestamps of its changes in
+/// `(since, until]`.
 async fn find_commits(
     client: &Client,
     ranges: Vec<KeyRange>,

@@ -20,13 +20,14 @@ use rutile_types::TimeZone;
 
 use crate::{Catalog, gc, meta};
 
-/// The data and definitions of a past time. Garbage collection retains them while a clone of this value exists.
+/// The data and definitions of a past time. Garbage collection retains them while a clone of this value
+/// exists.
 #[derive(Clone)]
 pub struct History {
     /// Reads the data of that time.
     pub snapshot: Snapshot,
-    /// The definitions of that time, including tables that have since been dropped, truncated or rebuilt. Its accounts
-    /// and variables are the current ones.
+    /// The definitions of that time, including tables that have since been dropped, truncated or rebuilt. Its
+    /// accounts and variables are taken from the current schema.
     pub schema: Arc<InfoSchema>,
     /// The version of the catalog at that time.
     pub schema_version: i64,
@@ -38,8 +39,9 @@ impl History {
     ///
     /// # Errors
     ///
-    /// Returns `InvalidAsOfTimestamp`, which names the earliest time, if `ts` is in the future or outside `retention`.
-    /// Returns `BeforePrivileges` if `access` does not reach it. Also fails if PD or the catalog cannot be read.
+    /// Returns `InvalidAsOfTimestamp`, which names the earliest time, if `ts` is in the future or outside
+    /// `retention`. Returns `BeforePrivileges` if `access` does not reach it. Also fails if PD or the catalog
+    /// cannot be read.
     pub async fn open(
         catalog: &Catalog,
         access: &SecurityContext,
@@ -90,8 +92,8 @@ impl History {
     }
 }
 
-/// Returns the earliest timestamp that [`History::open`] admits at `now`. After the retention was raised, that is later
-/// than its start.
+/// Returns the earliest timestamp that [`History::open`] admits at `now`. For a while after the retention was
+/// raised, this timestamp is later than `now - retention`.
 ///
 /// # Errors
 ///

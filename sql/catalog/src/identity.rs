@@ -1,8 +1,8 @@
 //! The identity of a table: the IDs under which its rows and its partitions' rows are stored.
 //!
-//! A rebuild, `TRUNCATE`, a bulk load and the partition actions all change these IDs. Row locks name keys, and ID
-//! counters are stored by table ID, so neither follows the rows by itself. Every such change therefore goes through
-//! [`Replacement::changes`], and the catalog refuses one that has not.
+//! A rebuild, `TRUNCATE`, a bulk load and the partition actions all change these IDs. Row locks name keys,
+//! and ID counters are stored by table ID, so neither follows the rows by itself. Every such change therefore
+//! goes through [`Replacement::changes`], and the catalog refuses a change that bypasses it.
 //!
 //! **Invariants:**
 //!
@@ -64,12 +64,13 @@ pub struct Replacement<'a> {
 }
 
 impl Replacement<'_> {
-    /// Returns the catalog changes that carry out the replacement. They must be committed while `locks` still holds the
-    /// exclusive lock.
+    /// Returns the catalog changes that carry out the replacement. They must be committed while `locks` still
+    /// holds the exclusive lock.
     ///
     /// # Errors
     ///
-    /// Returns `SchemaChanged` if the old table does not exist, and `LockLost` unless `locks` holds its exclusive lock.
+    /// Returns `SchemaChanged` if the old table does not exist, and `LockLost` unless `locks` holds its
+    /// exclusive lock.
     pub fn changes(self, locks: &LockOwner, schema: &InfoSchema) -> Result<Vec<CatalogChange>> {
         let Replacement { old, old_table, database, mut new, used } = self;
         let (old_database, old) = schema.table_by_id(old).ok_or(Error::SchemaChanged)?;

@@ -1,8 +1,9 @@
-//! The catalog: the persistent form of the [`model`](rutile_schema::model), and each server's versioned snapshot of it.
+//! The catalog: the persistent form of the [`model`](rutile_schema::model), and each server's versioned
+//! snapshot of it.
 //!
-//! [`Catalog`] commits schema changes and follows the changes of other servers, for which it uses the registry,
-//! the leases and the metadata locks of `rutile-cluster`. The other modules deal with the history of the schema:
-//! past versions, the recycle bin, and the deletion of dropped data.
+//! [`Catalog`] commits schema changes and follows the changes of other servers, for which it uses the
+//! registry, the leases and the metadata locks of `rutile-cluster`. The other modules deal with the history
+//! of the schema: past versions, the recycle bin, and the deletion of dropped data.
 
 pub mod auto_id;
 pub mod change_cursor;

@@ -1,8 +1,8 @@
 //! The recycle bin: dropped and truncated tables, partitions and databases that FLASHBACK can bring back.
 //!
-//! The data of an entry stays where it was. It needs no old versions, so the bin does not hold back the GC safe point. It
-//! has no deletion record either: the transaction that removes an entry either publishes the data again, or hands it to
-//! [`crate::gc`]. Both delete the entry's key, so at most one of them commits.
+//! The data of an entry stays where it was. It needs no old versions, so the bin does not hold back the GC
+//! safe point. It has no deletion record either: the transaction that removes an entry either publishes the
+//! data again, or hands it to [`crate::gc`]. Both delete the entry's key, so at most one of them commits.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use rutile_schema::table::row;
 const RETRIES_MAX: u32 = 10;
 /// Time for which one round estimates the sizes of new entries.
 const MEASURE_TIME_MAX: Duration = Duration::from_secs(10);
-/// The assumed size of a region that lies within a table, and the most that one is assumed to hold.
+/// The assumed size of a region that lies within a table, and the most that any region is assumed to hold.
 const REGION_BYTES: u64 = 64 << 20;
 const REGION_BYTES_MAX: u64 = 256 << 20;
 /// Space is scarce on a store that has less than this fraction of its capacity left.
@@ -49,8 +49,9 @@ impl Limits {
         }
     }
 
-    /// Returns how many of `entries`, which are newest first, are within the bounds. Those of a statement stay together,
-    /// until they expire or the newer ones fill the bin. So even a database above the bounds can be brought back.
+    /// Returns how many of `entries`, which are newest first, are within the bounds. The entries of one
+    /// statement stay together, until they expire or newer entries fill the bin. So even a database above the
+    /// bounds can be brought back.
     pub fn kept(&self, entries: &[BinEntry], now: Timestamp) -> usize {
         let mut count = 0;
         let mut bytes = 0;
@@ -70,7 +71,8 @@ fn total_bytes(entries: &[BinEntry]) -> u64 {
     entries.iter().filter_map(|entry| entry.bytes).sum()
 }
 
-/// Returns how many of `entries`, which are newest first, take less than `free_bytes`. Those of a statement stay together.
+/// Returns how many of `entries`, which are newest first, take less than `free_bytes`. The entries of one
+/// statement stay together.
 fn fitting(entries: &[BinEntry], free_bytes: u64) -> usize {
     let mut count = 0;
     let mut bytes = 0;
@@ -84,7 +86,8 @@ fn fitting(entries: &[BinEntry], free_bytes: u64) -> usize {
     count
 }
 
-/// Removes the entries beyond the bounds, estimates the sizes of new ones, and makes room if space is scarce.
+/// Removes the entries beyond the bounds, estimates the sizes of new entries, and makes room if space is
+/// scarce.
 ///
 /// # Errors
 ///
@@ -163,8 +166,8 @@ async fn remove(client: &Client, entries: &[BinEntry], deletion: Deletion) -> Re
     .await
 }
 
-/// Commits the writes of `change`, which is given those of `entries` that are still in the bin. The schema version is not
-/// involved, so this neither delays schema changes nor has to find a pause between them.
+/// Commits the writes of `change`, which receives the `entries` that are still in the bin. The schema version
+/// is not involved, so this neither delays schema changes nor has to find a pause between them.
 async fn update(
     client: &Client,
     entries: &[BinEntry],
@@ -184,7 +187,8 @@ async fn update(
     }
 }
 
-/// Returns the free space if it is scarce on a store: that of the fullest one, extrapolated to the cluster.
+/// Returns the free space if it is scarce on a store. The result is the free space of the fullest store,
+/// extrapolated to the cluster.
 async fn scarce_space(client: &Client) -> Result<Option<u64>> {
     let stores = client.pd().all_stores().await?;
     let newest = stores.iter().map(|store| store.last_heartbeat).max().unwrap_or(0);
@@ -200,7 +204,8 @@ async fn scarce_space(client: &Client) -> Result<Option<u64>> {
     Ok(scarce.into_iter().min().map(|bytes| bytes * (stores.len() as u64 / REPLICAS).max(1)))
 }
 
-/// Estimates and stores the sizes that are not known yet. An entry that cannot be read is tried again in the next round.
+/// Estimates and stores the sizes that are not known yet. An entry that cannot be read is tried again in the
+/// next round.
 async fn measure(client: &Client, snapshot: &Snapshot, entries: &mut [BinEntry]) -> Result<()> {
     let deadline = tokio::time::Instant::now() + MEASURE_TIME_MAX;
     let mut measured = Vec::new();

@@ -1,7 +1,9 @@
-//! UUID_SHORT(), whose values are cluster timestamps. They are unique, ascend on all servers and are below 2^63.
+//! UUID_SHORT(), whose values are cluster timestamps. They are unique, ascend on all servers and are below
+//! 2^63.
 //!
-//! A statement that needs many values requests them in batches of 1, 2, 4, … The rest of a batch is discarded when the
-//! next statement begins, so a statement's values are above those of all statements that ended before it.
+//! A statement that needs many values requests them in batches of 1, 2, 4, … The rest of a batch is discarded
+//! when the next statement begins, so a statement's values are above the values of all statements that ended
+//! before it.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -13,7 +15,8 @@ use rutile_client::Client;
 use rutile_expr::context::ShortUuids;
 
 const BATCH_VALUES_MAX: usize = 1024;
-/// Age at which a batch is discarded, so that the values of a slow statement keep up with those of others.
+/// Age at which a batch is discarded, so that the values of a slow statement keep up with the values of other
+/// statements.
 const BATCH_AGE_MAX: Duration = Duration::from_millis(20);
 
 /// The UUID_SHORT() values of one session or schema job.
@@ -39,8 +42,8 @@ impl TimestampUuids {
         *self.batch.lock() = None;
     }
 
-    /// Returns `count` new timestamps in ascending order. If it has to wait, another thread takes over the tasks of
-    /// this worker.
+    /// Returns `count` new timestamps in ascending order. If it has to wait, another thread takes over the
+    /// tasks of this worker.
     fn request(&self, count: usize) -> rutile_client::Result<VecDeque<u64>> {
         let requests = futures::future::try_join_all((0..count).map(|_| self.client.timestamp()));
         let mut requests = pin!(tokio::task::coop::unconstrained(requests));

@@ -53,8 +53,8 @@ impl BackgroundTask {
         })
     }
 
-    /// Saves the task's progress. Saving a new task also prunes the oldest records of its kind. Clients choose the IDs of
-    /// imports, so a task never replaces or prunes one of another kind.
+    /// Saves the task's progress. Saving a new task also prunes the oldest records of its kind. Clients
+    /// choose the IDs of imports, so a task never replaces or prunes a task of another kind.
     ///
     /// # Errors
     ///

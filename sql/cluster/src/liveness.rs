@@ -1,9 +1,10 @@
 //! The server's liveness lease.
 //!
 //! Row locks name the lease, and a commit checks them itself. Named locks and metadata locks name the server
-//! instead, and last as long as its entry in the registry. Other servers delete that entry only when the lease
-//! has ended and their timestamps have passed the last timestamp at which the server may commit. A server that
-//! finds its entry deleted starts a new *generation*, in which the sessions that held such locks commit nothing.
+//! instead, and last as long as its entry in the registry. Other servers delete that entry only when the
+//! lease has ended and their timestamps have passed the last timestamp at which the server may commit. A
+//! server that finds its entry deleted starts a new *generation*, in which the sessions that held such locks
+//! commit nothing.
 
 use std::path::Path;
 
@@ -15,8 +16,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Takes the client's liveness lease, if the cluster has such leases, and renews it on a thread until `stop`.
 ///
-/// The lease's id is saved in `file`, and the lease that the file named before ends at once. The caller must therefore
-/// hold the lock on the file's directory, which proves that the previous process is dead. Returns that earlier lease.
+/// The lease's id is saved in `file`, and the lease that the file named before ends at once. The caller must
+/// therefore hold the lock on the file's directory, which proves that the previous process is dead. Returns
+/// that earlier lease.
 ///
 /// # Errors
 ///

@@ -1,5 +1,5 @@
-//! The SQL server registry: each server's schema lease, the oldest table definitions that it may still use, and its
-//! [metadata locks](crate::metadata_lock).
+//! The SQL server registry: each server's schema lease, the oldest table definitions that it may still use,
+//! and its [metadata locks](crate::metadata_lock).
 //!
 //! A server writes its entry at startup, whenever the entry changes, and once a second, from a dedicated
 //! thread that statements cannot delay. The lease is measured in cluster timestamps, and every commit
@@ -7,11 +7,13 @@
 //! timestamps pass the lease, however slow or isolated its holder is. After its lease expires, a server
 //! commits nothing until it has rewritten its entry and reloaded the schema.
 //!
-//! A server's catalog is *current* while its lease is valid and it has loaded every change that was committed more than
-//! `LEASE_MS` ago. Only then does it serve clients, so a change need not wait longer than that for any server.
+//! A server's catalog is *current* while its lease is valid and it has loaded every change that was committed
+//! more than `LEASE_MS` ago. Only then does it serve clients, so a change need not wait longer than that for
+//! any server.
 //!
-//! An expired entry is deleted once the server's [liveness lease](crate::liveness) has ended too, or once others
-//! have been able to renew theirs for `GRACE_MS` while it could not, because strong metadata locks wait for it.
+//! An expired entry is deleted once the server's [liveness lease](crate::liveness) has ended too, or once
+//! others have been able to renew theirs for `GRACE_MS` while it could not, because strong metadata locks
+//! wait for it.
 //!
 //! A server that has recently missed renewals is *unresponsive*: other servers take over its work, in
 //! particular its DDL jobs.
@@ -40,7 +42,8 @@ use crate::tasks::{Candidate, ClusterTask, TaskAssignment};
 
 /// Duration of the schema lease.
 pub const LEASE_MS: u64 = 6_000;
-/// Time for which an expired entry is kept unless its liveness lease has ended. It outlasts the restart of a store.
+/// Time for which an expired entry is kept unless its liveness lease has ended. It outlasts the restart of a
+/// store. For example, an entry last renewed at 0 s expires at 6 s, and is kept until 20 s.
 const GRACE_MS: u64 = 14_000;
 /// Maximum time that a commit or the holder of a lock waits for the schema lease to be renewed.
 pub const RENEWAL_WAIT: Duration = Duration::from_secs(50);
@@ -79,15 +82,16 @@ pub struct SchemaLease {
     pub until: Timestamp,
     /// Number of times the lease has expired, allowing other servers to change the schema without waiting.
     pub expirations: u64,
-    /// Number of times that other servers have deleted the entry, which ends the named locks and metadata locks.
+    /// Number of times that other servers have deleted the entry, which ends the named locks and metadata
+    /// locks.
     pub generation: u64,
     /// The value of `expirations` at the start of the generation.
     pub generation_began: u64,
 }
 
 impl SchemaLease {
-    /// Returns when the catalog stops being current, in milliseconds since server start. The value does not change
-    /// while the server fails to recover.
+    /// Returns when the catalog stops being current, in milliseconds since server start. The value does not
+    /// change while the server fails to recover.
     pub fn current_until_ms(&self) -> u64 {
         self.ends_ms.min(self.loaded_until_ms)
     }
@@ -190,7 +194,8 @@ impl Membership {
         self.client.timeout(limit, renewed).await.flatten().ok_or(Error::SchemaOutOfDate)
     }
 
-    /// Waits until the entry is known to exist, unless it was renewed so recently that it cannot have been deleted.
+    /// Waits until the entry is known to exist, unless it was renewed so recently that it cannot have been
+    /// deleted.
     ///
     /// # Errors
     ///
@@ -203,7 +208,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Waits until the generation differs from `generation`, and returns the new one.
+    /// Waits until the generation differs from `generation`, and returns the new generation.
     pub async fn next_generation(&self, generation: u64) -> u64 {
         let mut lease = self.lease.subscribe();
         let changed = lease.wait_for(|lease| lease.generation != generation).await;
@@ -232,8 +237,8 @@ impl Membership {
             return Ok(None);
         }
         let audience = previous.as_ref().map_or(Audience::All, |before| locks.audience(&before.entry.locks));
-        // The entry reflects nothing after the start timestamp, so its commit needs no second one. It still follows every
-        // read that has missed it.
+        // The entry reflects nothing after the start timestamp, so its commit needs no second timestamp from
+        // PD. The commit is still ordered after every read that has missed the entry.
         let txn =
             client.begin(TxnOptions { autocommit: true, waits_for_locks: true, ..optimistic() }).await?;
         let now = txn.start_ts().await?;
@@ -306,7 +311,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns the servers with a valid lease, including this one.
+    /// Returns the servers with a valid lease, including this server.
     ///
     /// # Errors
     ///
@@ -361,8 +366,8 @@ impl Membership {
         })
     }
 
-    /// Reads the registry at `ts`, which was requested after `started`. Deletes the entries of the servers that have failed,
-    /// and returns the others.
+    /// Reads the registry at `ts`, which was requested after `started`. Deletes the entries of the servers
+    /// that have failed, and returns the remaining entries.
     fn read_at<'a>(
         &'a self,
         client: &'a Client,
@@ -417,8 +422,8 @@ impl Membership {
         Ok(candidates(&live, self.client.timestamp().await?.physical_ms(), age_ms))
     }
 
-    /// Returns whether schema changes are certain to have waited for a read that has just ended. `lease` is the lease from
-    /// before the reader obtained its definitions.
+    /// Returns whether schema changes are certain to have waited for a read that has just ended. `lease` is
+    /// the lease from before the reader obtained its definitions.
     #[inline]
     pub fn lease_covers_read(&self, lease: &SchemaLease) -> bool {
         self.has_lease() && self.lease().expirations == lease.expirations
@@ -433,7 +438,8 @@ impl Membership {
         self.assignment_within(UNRESPONSIVE_MS).await
     }
 
-    /// Returns whether a task is assigned to this server. Two servers may both believe so while the registry changes.
+    /// Returns whether a task is assigned to this server. Two servers may both believe so while the registry
+    /// changes.
     ///
     /// # Errors
     ///
@@ -442,8 +448,8 @@ impl Membership {
         Ok(self.task_assignment().await?.is_local(task))
     }
 
-    /// Like [`Membership::is_assigned`], for work that is expensive to take over: an unresponsive server is replaced only when
-    /// its lease has expired.
+    /// Like [`Membership::is_assigned`], for work that is expensive to take over: an unresponsive server is
+    /// replaced only when its lease has expired.
     ///
     /// # Errors
     ///

@@ -31,7 +31,8 @@ pub fn id_at(key: &[u8], offset: usize) -> Result<i64> {
         .map_err(|_| Error::internal(format!("the catalog key {} is corrupt", hex::encode(key))))
 }
 
-/// Serializes a catalog record, and reads it back, because one that cannot be decoded would keep every server from starting.
+/// Serializes a catalog record, and reads it back, because one that cannot be decoded would keep every server
+/// from starting.
 ///
 /// # Errors
 ///

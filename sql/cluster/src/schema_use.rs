@@ -2,8 +2,8 @@
 //!
 //! A statement pins the whole schema during name resolution and planning, and afterwards only the tables that
 //! it references. A transaction holds every table that it has accessed until it ends. A schema change takes
-//! its next step only when no session on this or any other server (see [`membership`](crate::membership)) uses a definition
-//! older than that of the previous step.
+//! its next step only when no session on this or any other server (see [`membership`](crate::membership))
+//! uses a definition older than that of the previous step.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -60,7 +60,8 @@ pub struct OutdatedTable {
     pub is_written: bool,
 }
 
-/// The sessions for which a schema change waits: those that use a definition of `tables` older than `version`.
+/// The sessions for which a schema change waits: those that use a definition of `tables` older than
+/// `version`.
 #[derive(Debug, Clone, Copy)]
 pub struct OlderUsers<'a> {
     pub tables: &'a [TableId],
@@ -242,7 +243,8 @@ impl TouchedTables {
     }
 }
 
-/// The schema view of a transaction or autocommit statement. Dropping it releases the definitions that it holds.
+/// The schema view of a transaction or autocommit statement. Dropping it releases the definitions that it
+/// holds.
 pub struct TransactionSchema {
     users: Arc<SchemaUsers>,
     id: u64,
@@ -263,8 +265,8 @@ fn needs_lock(table: &TableInfo, locked: &[Arc<TableInfo>]) -> bool {
 }
 
 impl TransactionSchema {
-    /// Holds these definitions until the transaction ends. Each comes with whether its rows may be written or locked for
-    /// update.
+    /// Holds these definitions until the transaction ends. Each comes with whether its rows may be written or
+    /// locked for update.
     pub fn touch<'a>(&self, tables: impl IntoIterator<Item = (&'a Arc<TableInfo>, bool)>) {
         let mut touched = self.touched.tables.lock();
         for (table, writes) in tables {
@@ -292,8 +294,8 @@ impl TransactionSchema {
         *self.view.lock() = None;
     }
 
-    /// Returns whether the transaction's snapshot may have rows of this table under other IDs, or none at all because the
-    /// table is newer.
+    /// Returns whether the transaction's snapshot may have rows of this table under other IDs, or none at all
+    /// because the table is newer.
     pub fn is_newer_than_snapshot(&self, table: &TableInfo) -> bool {
         if table.kind != TableKind::Base || table.id.is_temporary() {
             return false;
@@ -343,8 +345,9 @@ impl TransactionSchema {
         schema
     }
 
-    /// Returns `view` with the snapshot's versions of the tables that bulk loads have replaced since, or `None` if there
-    /// are none. It is only for snapshot reads. Tables that the transaction has written to stay as they are.
+    /// Returns `view` with the snapshot's versions of the tables that bulk loads have replaced since, or
+    /// `None` if there are none. It is only for snapshot reads. Tables that the transaction has written to
+    /// stay as they are.
     pub fn before_bulk_loads(&self, view: &InfoSchema) -> Option<Arc<InfoSchema>> {
         let touched = self.touched.tables.lock();
         let mut changes = Vec::new();
@@ -361,7 +364,8 @@ impl TransactionSchema {
         (!changes.is_empty()).then(|| Arc::new(view.with_changes(private_version(), &changes)))
     }
 
-    /// Returns the snapshot's version of a table that differs from it only because bulk loads have given it new IDs.
+    /// Returns the snapshot's version of a table that differs from it only because bulk loads have given it
+    /// new IDs.
     pub fn before_bulk_load(&self, table: &TableInfo) -> Option<&Arc<TableInfo>> {
         let original_id =
             table.original_id.filter(|_| self.snapshot_schema.table_by_id(table.id).is_none())?;
@@ -372,7 +376,8 @@ impl TransactionSchema {
         earlier.filter(|earlier| earlier.columns == table.columns)
     }
 
-    /// Returns whether the transaction has used a table of the same name that a rebuild has replaced in `current`.
+    /// Returns whether the transaction has used a table of the same name that a rebuild has replaced in
+    /// `current`.
     pub fn has_used_predecessor(&self, table: &TableInfo, current: &InfoSchema) -> bool {
         // A bulk load replaces a table whose earlier version the transaction may still read.
         if table.version <= self.start_version || table.original_id.is_some() || table.id.is_temporary() {
@@ -399,8 +404,8 @@ impl TransactionSchema {
                 && used.version != table.version
             {
                 let mut used = Arc::clone(used);
-                // A rebuild may have let writers continue, or have been rolled back. It or any later one waits for this
-                // transaction before it copies any more rows.
+                // A rebuild may have let writers continue, or have been rolled back. It or any later one
+                // waits for this transaction before it copies any more rows.
                 if let Some(frozen) =
                     used.change.filter(|change| change.recorded && change.access == TableAccess::Read)
                     && table
@@ -426,8 +431,8 @@ impl Drop for TransactionSchema {
     }
 }
 
-/// Returns whether rows of `before` may have moved to new partitions. Those that were truncated, or added after the last
-/// one, have taken over no rows.
+/// Returns whether rows of `before` may have moved to new partitions. Those that were truncated, or added
+/// after the last one, have taken over no rows.
 fn is_reorganized(before: &TableInfo, table: &TableInfo) -> bool {
     let Some((old, new)) = before.partitioning.as_ref().zip(table.partitioning.as_ref()) else {
         return false;

@@ -5,8 +5,8 @@ use rutile_parser::ast::AccountRef;
 
 /// Resolves a name, or `CURRENT_USER` to `current`.
 ///
-/// MySQL ignores white space around the user and the host, and a replica must change the same account as its source. Release
-/// 0.5 kept the white space, so an existing account can still be named with it.
+/// MySQL ignores white space around the user and the host, and a replica must change the same account as its
+/// source. Release 0.5 kept the white space, so an existing account can still be named with it.
 pub fn resolve(account: &AccountRef, current: &AccountName, accounts: &AccountSet) -> AccountName {
     if account.current {
         return current.clone();

@@ -1,5 +1,5 @@
-//! Fits copies into the schema, for clones, flashbacks and restores: the names that must be unique in a database, the
-//! definers, and the *outer* foreign keys, whose parents are not part of the copy.
+//! Fits copies into the schema, for clones, flashbacks and restores: the names that must be unique in a
+//! database, the definers, and the *outer* foreign keys, whose parents are not part of the copy.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use super::job::validate;
 use super::{logging, program, spatial_system};
 
 /// Renames the constraints and triggers of a table that is copied into `database`, from a table named `old`.
-/// Generated names follow the table, and any other name that is taken gets the table's as a prefix. Rutile accepts equal
-/// names of CHECK constraints, but a MySQL replica does not.
+/// Generated names follow the table, and any other name that is taken gets the table's name as a prefix.
+/// Rutile accepts equal names of CHECK constraints, but a MySQL replica does not.
 pub fn make_names_unique(table: &mut TableInfo, old: &str, database: &str, schema: &InfoSchema) {
     let [mut checks, mut keys, mut triggers] = [(); 3].map(|()| HashSet::<Vec<u8>>::new());
     for other in schema.database(database).iter().flat_map(|entry| entry.tables.values()) {
@@ -52,7 +52,8 @@ pub fn make_names_unique(table: &mut TableInfo, old: &str, database: &str, schem
     }
 }
 
-/// Returns the first of `name`, `table_name`, `table_name_2`, … that is not `taken`, and adds its collated name there.
+/// Returns the first of `name`, `table_name`, `table_name_2`, … that is not `taken`, and adds its collated
+/// name there.
 fn unique_name(name: &str, table: &str, taken: &mut HashSet<Vec<u8>>) -> String {
     let mut attempt = 0;
     loop {
@@ -87,9 +88,10 @@ pub(super) fn remove_key(table: &mut TableInfo, key: &ForeignKeyInfo, reason: St
     Error::ObjectLeftOut { object: format!("Foreign key '{}' of table '{}'", key.name, table.name), reason }
 }
 
-/// Removes the outer keys that no longer hold, and returns the warnings about them. Each of `tables` is filled but not
-/// published, and comes with its outer keys. The parents cannot be written from the start of the check, and cannot be used
-/// from its end, until the caller has published the tables and releases `locks`.
+/// Removes the outer keys that no longer hold, and returns the warnings about them. Each of `tables` is
+/// filled but not published, and comes with its outer keys. The parents cannot be written from the start of
+/// the check, and cannot be used from its end, until the caller has published the tables and releases
+/// `locks`.
 ///
 /// # Errors
 ///
@@ -153,8 +155,8 @@ async fn has_parents(
 ///
 /// # Errors
 ///
-/// Fails if a column's spatial reference system no longer exists, or if the table does not suit a foreign key that
-/// already refers to its name.
+/// Fails if a column's spatial reference system no longer exists, or if the table does not suit a foreign key
+/// that already refers to its name.
 pub fn add_table(
     table: TableInfo,
     (id, database): (DatabaseId, &str),
@@ -165,8 +167,8 @@ pub fn add_table(
     foreign_key::for_new_table(table, id, key_context(schema, database))
 }
 
-/// Removes the invalid views from the changes that publish a copy, and returns the warnings about them. A replica would
-/// refuse to create them, and stop.
+/// Removes the invalid views from the changes that publish a copy, and returns the warnings about them. A
+/// replica would refuse to create them, and stop.
 pub fn remove_invalid_views(
     changes: &mut Vec<CatalogChange>,
     schema: &InfoSchema,
@@ -216,14 +218,16 @@ pub fn remove_invalid_views(
     warnings
 }
 
-/// Returns false if a view is known to have no column that can be written, so that it cannot have a CHECK OPTION.
+/// Returns false if a view is known to have no column that can be written, so that it cannot have a CHECK
+/// OPTION.
 fn is_writable(database: &str, view: &Arc<TableInfo>, ctx: BindContext<'_>) -> bool {
     let Some(Ok(Statement::Query(query))) = view.view.as_ref().map(|view| view.parse()) else { return true };
     let resolved = binder::resolve_view(&query, None, BindContext { database: Some(database), ..ctx });
     resolved.map_or(true, |resolved| super::view::has_table_column(&resolved.columns, ctx.schema))
 }
 
-/// Checks that the session may name the definers of these views, of the tables' triggers, and of these programs.
+/// Checks that the session may name the definers of these views, of the tables' triggers, and of these
+/// programs.
 ///
 /// # Errors
 ///

@@ -66,7 +66,8 @@ pub fn exists(create: &CreateTable, ctx: &StatementContext) -> Result<bool> {
 ///
 /// # Errors
 ///
-/// Fails if the table exists, has an invalid definition, or has foreign keys while the session logs rows (3978).
+/// Fails if the table exists, has an invalid definition, or has foreign keys while the session logs rows
+/// (3978).
 pub fn begin<'a>(
     create: &'a CreateTable,
     query: &'a [OutputColumn],
@@ -80,7 +81,8 @@ pub fn begin<'a>(
         super::stopwords::load(ctx).await?;
         let selected: Vec<ColumnInfo> = query.iter().map(|column| column_from_output(column, ctx)).collect();
         let database = database_name(&create.name, ctx)?;
-        // A temporary and a permanent table can have the same name. The query must still read the existing one.
+        // A temporary and a permanent table can have the same name. The query must still read the existing
+        // one.
         let is_name_taken = ctx.schema.table(&database, &create.name.name).is_some();
         let show = |database: &Arc<DatabaseInfo>, table: &TableInfo, change| {
             let name = if is_name_taken { format!("#sql-{:x}", table.id.0) } else { table.name.clone() };
@@ -131,13 +133,15 @@ pub fn begin<'a>(
     })
 }
 
-/// Returns whether the session's variables ask for row-based logging. A MySQL replica could then not repeat the statement.
+/// Returns whether the session's variables ask for row-based logging. A MySQL replica could then not repeat
+/// the statement.
 fn logs_rows(ctx: &StatementContext) -> bool {
     let format = ctx.environment.variable(None, "binlog_format");
     ctx.settings.log_bin && format.is_ok_and(|(value, _)| value.as_str() == Some("ROW"))
 }
 
-/// Releases the exclusive locks on the parents, which know their new child by now. Weaker locks keep their definitions.
+/// Releases the exclusive locks on the parents, which know their new child by now. Weaker locks keep their
+/// definitions.
 fn unlock_parents(database: &str, table: &TableInfo, ctx: &StatementContext) {
     let Some(locks) = &ctx.locks else { return };
     let case = ctx.schema.name_case();
@@ -154,7 +158,8 @@ fn unlock_parents(database: &str, table: &TableInfo, ctx: &StatementContext) {
 ///
 /// # Errors
 ///
-/// Fails if the catalog change cannot be committed, or with `SchemaOutOfDate` if the table has been rolled back.
+/// Fails if the catalog change cannot be committed, or with `SchemaOutOfDate` if the table has been rolled
+/// back.
 pub fn end<'a>(
     pending: PendingTable,
     filled: bool,

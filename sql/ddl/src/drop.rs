@@ -127,7 +127,7 @@ pub fn report_missing(drop: &DropTable, absent: Vec<String>, ctx: &StatementCont
     Ok(())
 }
 
-/// Executes TRUNCATE by replacing the table with an empty one under a new ID.
+/// Executes TRUNCATE by replacing the table with an empty table under a new ID.
 ///
 /// # Errors
 ///

@@ -23,8 +23,8 @@ use crate::lookup::{database_name, writable_database};
 
 /// The largest interval, counted in the smallest field of its unit.
 const QUANTITY_MAX: i128 = 1_000_000_000;
-/// The fields of compound units from year to second: the separator that precedes each, and its length in months
-/// or seconds.
+/// The fields of compound units from year to second: the separator that precedes each, and its length in
+/// months or seconds.
 const FIELDS: [(&str, i128); 6] = [("", 12), ("-", 1), ("", 86_400), (" ", 3600), (":", 60), (":", 1)];
 
 /// Executes CREATE EVENT.
@@ -70,7 +70,8 @@ pub(super) async fn create(create: &CreateEvent, ctx: &StatementContext, catalog
     }
 }
 
-/// Executes ALTER EVENT. As in MySQL, the definer becomes the current user unless the statement names another.
+/// Executes ALTER EVENT. As in MySQL, the definer becomes the current user unless the statement names
+/// another.
 pub(super) async fn alter(alter: &AlterEvent, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let database = database_name(&alter.name, ctx)?;
     let name = &alter.name.name;

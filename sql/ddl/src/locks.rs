@@ -1,6 +1,6 @@
-//! The metadata locks of statements that have no plan, in MySQL's order: the global lock, the backup lock, the databases,
-//! the named tables by name, the tables that the statement reads, and then the tables that foreign keys relate to the named
-//! ones.
+//! The metadata locks of statements that have no plan, in MySQL's order: the global lock, the backup lock,
+//! the databases, the named tables by name, the tables that the statement reads, and then the tables that
+//! foreign keys relate to the named tables.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -26,7 +26,8 @@ pub struct Batch {
     pub on_deadlock: OnDeadlock,
 }
 
-/// The part of a statement in a deadlock, if its session held no locks before it. Otherwise it always fails as a victim.
+/// The part of a statement in a deadlock, if its session held no locks before it. Otherwise it always fails
+/// as a victim.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OnDeadlock {
     Fail,
@@ -43,9 +44,9 @@ impl Batch {
     }
 }
 
-/// Takes the locks that `batches` derives from the schema. They are derived again after every batch, because the tables may
-/// have changed during a wait, until that adds none. The exclusive locks of the following batch are taken along with a batch
-/// if nothing has to wait, which saves a round through all servers.
+/// Takes the locks that `batches` derives from the schema. They are derived again after every batch, because
+/// the tables may have changed during a wait, until that adds none. The exclusive locks of the following
+/// batch are taken along with a batch if nothing has to wait, which saves a round through all servers.
 ///
 /// # Errors
 ///
@@ -111,7 +112,8 @@ pub fn new_set(ctx: &StatementContext) -> Result<LockSet> {
     Ok(statement.owner().new_set())
 }
 
-/// Returns the locks under which a schema job replaces the definition `old` with `new`. Each comes with its database.
+/// Returns the locks under which a schema job replaces the definition `old` with `new`. Each comes with its
+/// database.
 pub fn for_switch(old: (&str, &TableInfo), new: (&str, &TableInfo), schema: &InfoSchema) -> Vec<LockRequest> {
     let case = schema.name_case();
     let mut locks = Locks { case, ..Locks::default() };

@@ -81,7 +81,8 @@ pub(crate) fn check_engines<'o>(
 
 /// Shadows each `mysql` system table that the statement writes to with an empty temporary table.
 ///
-/// The copy also hides the table from the programs of other definers, so only an account that may fill it gets one.
+/// The copy also hides the table from the programs of other definers, so only an account that may fill the
+/// table gets a copy.
 ///
 /// # Errors
 ///

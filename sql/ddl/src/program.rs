@@ -1,4 +1,5 @@
-//! CREATE, ALTER and DROP PROCEDURE and FUNCTION, and the parts of a definition that all stored programs share.
+//! CREATE, ALTER and DROP PROCEDURE and FUNCTION, and the parts of a definition that all stored programs
+//! share.
 
 use std::sync::Arc;
 
@@ -109,7 +110,8 @@ pub(super) fn check_name(name: &str) -> Result<()> {
 ///
 /// # Errors
 ///
-/// Fails if a name or a type is invalid or unsupported, or SET names neither a declared variable nor a system variable.
+/// Fails if a name or a type is invalid or unsupported, or SET names neither a declared variable nor a system
+/// variable.
 pub(super) fn check_variable_types(
     body: &Program,
     database: &DatabaseInfo,

@@ -1,7 +1,8 @@
 //! FLASHBACK, RECOVER TABLE and PURGE: the statements of the [recycle bin](rutile_catalog::recycle_bin).
 //!
-//! A flashback copies nothing. It publishes the old definitions under their old table IDs, in one schema version. The binary
-//! log gets generated definitions and the rows, and a backup copies in full whatever comes into use.
+//! A flashback copies nothing. It publishes the old definitions under their old table IDs, in one schema
+//! version. The binary log gets generated definitions and the rows, and a backup copies in full whatever
+//! comes into use.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,8 +28,8 @@ use super::redirect::{self, Redirection};
 use super::{copy, database, job, locks, logging, trigger};
 use crate::lookup::{database_name, writable_database};
 
-/// Returns the entries that the account can see, newest first, and the bounds of the bin. Entries beyond the bounds are
-/// left out, although only the next round of garbage collection removes them.
+/// Returns the entries that the account can see, newest first, and the bounds of the bin. Entries beyond the
+/// bounds are left out, although only the next round of garbage collection removes them.
 ///
 /// # Errors
 ///
@@ -45,7 +46,8 @@ pub async fn list(ctx: &StatementContext) -> Result<(Vec<BinEntry>, Limits)> {
     Ok((entries, limits))
 }
 
-/// Removes the entries on which the account has no privilege, and those of a past that it does not reach.
+/// Removes the entries on which the account has no privilege, and the entries from a time before the past
+/// that the account may read.
 fn retain_visible(entries: &mut Vec<BinEntry>, ctx: &StatementContext) {
     let access = ctx.environment.security_context();
     entries.retain(|entry| {
@@ -62,7 +64,8 @@ fn retain_visible(entries: &mut Vec<BinEntry>, ctx: &StatementContext) {
 ///
 /// # Errors
 ///
-/// Returns `NotInRecycleBin` if there is no such entry, and `TableExists` or `DbCreateExists` if the name is taken.
+/// Returns `NotInRecycleBin` if there is no such entry, and `TableExists` or `DbCreateExists` if the name is
+/// taken.
 pub(super) async fn execute(statement: &RecycleBin, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     match statement {
         RecycleBin::Flashback { object, to } => {
@@ -80,7 +83,7 @@ pub(super) async fn execute(statement: &RecycleBin, ctx: &StatementContext, cata
     }
 }
 
-/// Returns the newest entry of an object, followed by those of its tables if it is a database.
+/// Returns the newest entry of an object, followed by the entries of its tables if it is a database.
 fn newest(
     mut entries: Vec<BinEntry>,
     object: &DroppedObject,
@@ -233,8 +236,8 @@ fn existing_database(
 }
 
 impl Flashback {
-    /// Reads the definitions of `entries`, of which there is at least one, and the tables' counters. Fails for a partition
-    /// whose table has been renamed out of the account's reach.
+    /// Reads the definitions of `entries`, of which there is at least one, and the tables' counters. Fails
+    /// for a partition whose table has been renamed out of the account's reach.
     async fn load(entries: &[BinEntry], ctx: &StatementContext, catalog: &Catalog) -> Result<Flashback> {
         let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
         let mut database = None;
@@ -281,8 +284,8 @@ impl Flashback {
         !schema.name_case().same_database(&self.from, &self.to)
     }
 
-    /// Checks that the account may create such views and programs, with their definers. Otherwise it could bring back
-    /// privileges that were withdrawn by dropping them. `name` is that of a single table.
+    /// Checks that the account may create such views and programs, with their definers. Otherwise it could
+    /// bring back privileges that were withdrawn by dropping them. `name` is that of a single table.
     fn check_privileges(&self, name: Option<&str>, ctx: &StatementContext) -> Result<()> {
         let has_views = self.tables.iter().any(|table| table.view.is_some());
         let mut required = if has_views { Privileges::CREATE_VIEW } else { Privileges::NONE };
@@ -302,8 +305,9 @@ impl Flashback {
         copy::check_definers(self.tables.iter(), self.programs.iter(), ctx)
     }
 
-    /// Removes the foreign keys to other tables that no longer hold. Keys among the returning tables do, because those
-    /// were dropped together. Returns the locks that keep the parents from changing.
+    /// Removes the foreign keys to other tables that no longer hold. Keys among the returning tables still
+    /// hold, because these tables were dropped together. Returns the locks that keep the parents from
+    /// changing.
     async fn check_parents(
         &mut self,
         is_side_copy: bool,

@@ -1,8 +1,8 @@
 //! Keeps the copy of a database or table from writing to its original unnoticed.
 //!
-//! In the copy of a database, every name of the original that the parser can see is replaced with that of the copy.
-//! Whatever else may lead out of the copy is reported: dynamic SQL, routines of other databases, and writes to their
-//! tables, whose triggers and foreign keys may lead back to the original.
+//! In the copy of a database, every name of the original that the parser can see is replaced with the name of
+//! the copy. Whatever else may lead out of the copy is reported: dynamic SQL, routines of other databases,
+//! and writes to their tables, whose triggers and foreign keys may lead back to the original.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ pub struct Redirection<'a> {
 }
 
 impl Redirection<'_> {
-    /// Redirects the foreign keys and triggers of a table, or the query of a view. Returns the warnings about triggers
-    /// and views.
+    /// Redirects the foreign keys and triggers of a table, or the query of a view. Returns the warnings about
+    /// triggers and views.
     pub fn table(&self, table: &mut TableInfo) -> Vec<Error> {
         for key in &mut table.foreign_keys {
             self.rename(&mut key.parent_database);
@@ -50,7 +50,8 @@ impl Redirection<'_> {
         warnings
     }
 
-    /// Redirects the body of a routine, trigger or event. Returns a warning if it may still write outside the copy.
+    /// Redirects the body of a routine, trigger or event. Returns a warning if it may still write outside the
+    /// copy.
     pub fn program(&self, program: &mut StoredProgram) -> Option<Error> {
         let mut body = program.body.clone();
         let parameters: Vec<&str> = program.parameters().iter().map(|info| info.name.as_str()).collect();
@@ -93,8 +94,8 @@ impl Redirection<'_> {
         Ok(names)
     }
 
-    /// Describes the ways in which redirected statements may write outside the copy. A use of another database counts
-    /// unless it is known to be a read.
+    /// Describes the ways in which redirected statements may write outside the copy. A use of another
+    /// database counts unless it is known to be a read.
     fn exits(
         &self,
         names: &[DatabaseName],
@@ -129,8 +130,8 @@ impl Redirection<'_> {
     }
 }
 
-/// Quotes the names that begin with a digit among those that follow the qualifier at a position. After a quoted
-/// name, MySQL takes a dot and a digit for the start of a number.
+/// Quotes the names that begin with a digit among those that follow the qualifier at a position. After a
+/// quoted name, MySQL takes a dot and a digit for the start of a number.
 fn quote_numeric_names(editor: &mut TokenEditor, mut at: usize) {
     while editor.has_kind(at + 1, Tok::Dot)
         && editor.bytes(at + 2).first().is_some_and(u8::is_ascii_digit)
@@ -141,8 +142,9 @@ fn quote_numeric_names(editor: &mut TokenEditor, mut at: usize) {
     }
 }
 
-/// Returns the warnings for a table or view of `database` that has been copied on its own. Nothing is redirected, because
-/// the objects that it uses have no copies. `original` is the database and name of its source.
+/// Returns the warnings for a table or view of `database` that has been copied on its own. Nothing is
+/// redirected, because the objects that it uses have no copies. `original` is the database and name of its
+/// source.
 pub fn check_single_table(
     database: &str,
     table: &TableInfo,
@@ -182,7 +184,8 @@ fn name_of(used: &ObjectReference) -> Option<&ObjectName> {
     }
 }
 
-/// Returns whether a reference in a statement of `database` cannot write, not even through the functions of a view.
+/// Returns whether a reference in a statement of `database` cannot write, not even through the functions of a
+/// view.
 fn only_reads(used: &ObjectReference, database: &str, schema: &InfoSchema) -> bool {
     let ObjectReference::Table { name, may_write: false } = used else { return false };
     let database = name.schema.as_deref().unwrap_or(database);

@@ -48,8 +48,8 @@ pub(super) async fn execute(
     Ok(())
 }
 
-/// Checks that the systems of a new table's columns exist in the schema to which the table is added. They were
-/// resolved in the statement's snapshot, and may have been dropped since.
+/// Checks that the systems of a new table's columns exist in the schema to which the table is added. They
+/// were resolved in the statement's snapshot, and may have been dropped since.
 ///
 /// # Errors
 ///

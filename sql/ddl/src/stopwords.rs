@@ -1,5 +1,5 @@
-//! Stopword tables. A FULLTEXT index copies their words when it is created, so that a later change to the table
-//! cannot make its entries inconsistent.
+//! Stopword tables. A FULLTEXT index copies their words when it is created, so that a later change to the
+//! table cannot make its entries inconsistent.
 
 use std::sync::Arc;
 

@@ -148,7 +148,7 @@ pub async fn alter(
     Ok(())
 }
 
-/// Executes TRUNCATE by replacing the table with an empty one under a new ID.
+/// Executes TRUNCATE by replacing the table with an empty table under a new ID.
 pub fn truncate(temporary_table: &TemporaryTable, ctx: &StatementContext) {
     let (database, old) = temporary_table;
     let id: TableId = ctx.temporary.new_id();

@@ -161,8 +161,8 @@ async fn change(
     change.await.map(|_| ())
 }
 
-/// Removes the triggers whose names are taken in `database` from a table that is being restored there. Returns
-/// a warning for each.
+/// Removes the triggers whose names are taken in `database` from a table that is being restored there.
+/// Returns a warning for each.
 pub fn remove_duplicates(table: &mut TableInfo, database: &str, schema: &InfoSchema) -> Vec<Error> {
     let taken = table
         .triggers

@@ -251,7 +251,8 @@ pub(super) fn has_table_column(columns: &[OutputColumn], schema: &InfoSchema) ->
     columns.iter().any(is_table_column)
 }
 
-/// Rejects the views that could be evaluated, but that MySQL does not create, so that a replica would stop at them.
+/// Rejects the views that could be evaluated, but that MySQL does not create, so that a replica would stop at
+/// them.
 pub(super) fn check_replicable(database: &str, table: &TableInfo, schema: &InfoSchema) -> Result<()> {
     let Some(view) = &table.view else { return Ok(()) };
     if matches!(view.parse()?, Statement::Query(query) if selects_default(&query.body)) {
@@ -260,7 +261,7 @@ pub(super) fn check_replicable(database: &str, table: &TableInfo, schema: &InfoS
     if view.check.is_none() {
         return Ok(());
     }
-    // A view over a single other view is updatable only if that one is.
+    // A view over a single other view is updatable only if the other view is updatable.
     let mut current = Some((database.to_owned(), view));
     let mut visited = HashSet::new();
     while let Some((view_database, view)) = current {
@@ -308,8 +309,8 @@ fn single_source(statement: &Statement) -> Option<&ObjectName> {
     }
 }
 
-/// Returns whether the query of a view in `database` also reaches its `source` through a subquery, a view or a stored
-/// function. MySQL does not count such a view as updatable.
+/// Returns whether the query of a view in `database` also reaches its `source` through a subquery, a view or
+/// a stored function. MySQL does not count such a view as updatable.
 fn uses_table_again(
     statement: &Statement,
     database: &str,
@@ -322,7 +323,7 @@ fn uses_table_again(
     let mut direct_uses = 0;
     for reference in statement.references() {
         let implied = match reference {
-            // The stored query qualifies all names but those of common table expressions.
+            // The stored query qualifies all names except the names of common table expressions.
             ObjectReference::Table { name: ObjectName { schema: Some(db), name }, .. } => {
                 direct_uses += usize::from(case.same_table((&db, &name), source));
                 let table = schema.permanent(&db, &name);
@@ -496,8 +497,8 @@ fn is_unchanged(view: &TableInfo, old: &InfoSchema, new: &InfoSchema) -> bool {
         && view.view.iter().flat_map(|info| &info.tables).all(is_same)
 }
 
-/// Updates the columns of views whose underlying tables or views have changed. The schema of `ctx` must be a snapshot
-/// of the catalog, without the session's overlays. Returns whether all views were up to date in it.
+/// Updates the columns of views whose underlying tables or views have changed. The schema of `ctx` must be a
+/// snapshot of the catalog, without the session's overlays. Returns whether all views were up to date in it.
 ///
 /// # Errors
 ///

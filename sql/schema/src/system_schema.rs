@@ -1,9 +1,9 @@
 //! Definitions of the tables and views of `information_schema`, `performance_schema`, `mysql` and `sys`. The
 //! executor computes their rows.
 //!
-//! `system_schema.txt` and `monitoring_schema.txt` list those of `information_schema`. `codegen/system_schema.py`
-//! generates the files of the other databases. Each entry starts with a line `database.table [collation]`, followed by
-//! indented lines:
+//! `system_schema.txt` and `monitoring_schema.txt` list those of `information_schema`.
+//! `codegen/system_schema.py` generates the files of the other databases. Each entry starts with a line
+//! `database.table [collation]`, followed by indented lines:
 //!
 //! | Text | Meaning |
 //! |---|---|
@@ -29,7 +29,8 @@ use super::model::TableInfo;
 use super::model::TableKind;
 use super::model::ViewInfo;
 
-/// The collation of text columns in system tables, unless their definition or [`name_collation`] names another.
+/// The collation of text columns in system tables, unless their definition or [`name_collation`] names
+/// another.
 pub const COLLATION: Collation = Collation::Utf8mb3GeneralCi;
 
 static DATABASES: LazyLock<Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)>> = LazyLock::new(|| {
@@ -47,7 +48,8 @@ pub fn databases() -> impl Iterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)> 
     DATABASES.iter().cloned()
 }
 
-/// Like [`databases`], where the columns that hold the names of databases and tables have their [`name_collation`].
+/// Like [`databases`], where the columns that hold the names of databases and tables have their
+/// [`name_collation`].
 pub fn databases_with(case: NameCase) -> impl Iterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)> {
     databases().map(move |(info, mut tables)| {
         for table in &mut tables {
@@ -66,8 +68,8 @@ pub fn name_collation(case: NameCase) -> Collation {
     if case == NameCase::Sensitive { Collation::Utf8mb3Bin } else { COLLATION }
 }
 
-/// Returns whether MySQL compares the values of a column as names of databases or tables. Other columns with such names,
-/// such as those of `performance_schema`, always ignore case.
+/// Returns whether MySQL compares the values of a column as names of databases or tables. Other columns with
+/// such names, such as those of `performance_schema`, always ignore case.
 fn holds_names(database: &str, table: &str, column: &str) -> bool {
     match (database, table) {
         ("information_schema", "INNODB_FOREIGN" | "INNODB_FOREIGN_COLS") => {

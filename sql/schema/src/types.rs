@@ -22,7 +22,7 @@ const DOUBLE_BITS_MAX: u64 = 53;
 /// The collations that apply to a definition without a COLLATE clause.
 #[derive(Debug, Clone, Copy)]
 pub struct DefaultCollations {
-    /// That of the enclosing table, database or server, for a definition without a character set.
+    /// The collation of the enclosing table, database or server, for a definition without a character set.
     pub inherited: Collation,
     /// `default_collation_for_utf8mb4`, for a definition that names that character set.
     pub utf8mb4: Collation,
@@ -67,8 +67,8 @@ pub fn resolve_collation(
     }
 }
 
-/// Returns the type of a stored program's variable, parameter or result. A string that is too long for a VARCHAR
-/// column becomes TEXT.
+/// Returns the type of a stored program's variable, parameter or result. A string that is too long for a
+/// VARCHAR column becomes TEXT.
 ///
 /// # Errors
 ///

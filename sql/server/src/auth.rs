@@ -87,7 +87,8 @@ impl AuthState {
     }
 }
 
-/// Decrypts the password sent by a client without TLS: the password XOR the challenge, encrypted with RSA-OAEP.
+/// Decrypts the password sent by a client without TLS: the password XOR the challenge, encrypted with
+/// RSA-OAEP.
 ///
 /// # Errors
 ///

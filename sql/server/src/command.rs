@@ -236,8 +236,8 @@ impl Conn {
             request.attributes = Arc::clone(&attributes);
             let end = request.text.len();
             let more = request.text.len() < rest.len();
-            // A user of the source could hide a statement in a definition, in what only the source takes for a
-            // comment. The replication job would run it with all privileges.
+            // A user of the source could hide a statement in a definition, in what only the source takes for
+            // a comment. The replication job would run it with all privileges.
             if more && self.session.connection().is_applier() && !is_batched_by_applier(&statement) {
                 self.error(&syntax_error(&rest, end));
                 return Ok(());
@@ -250,8 +250,8 @@ impl Conn {
         }
     }
 
-    /// Parses the first statement of `text`, and gives it an entry in the plan cache if it has a `shape`. Also returns
-    /// the charge for its syntax tree.
+    /// Parses the first statement of `text`, and gives it an entry in the plan cache if it has a `shape`.
+    /// Also returns the charge for its syntax tree.
     fn parse(
         &self,
         text: &Bytes,
@@ -495,7 +495,8 @@ impl Conn {
     }
 }
 
-/// Returns whether a command is one with which pools test a connection before they hand it out.
+/// Returns whether a command is a validation, with which pools test a connection before they hand it out.
+/// Examples are COM_PING and `SELECT 1`.
 pub(super) fn is_validation(payload: &[u8]) -> bool {
     match payload {
         [COM_PING] => true,

@@ -118,7 +118,8 @@ impl Conn {
         let mut on_end = pin!(ended.cancelled());
         let mut on_closing = pin!(drain.closing.cancelled());
         let mut idle = pin!(tokio::time::sleep(Duration::ZERO));
-        // The end of the last command other than a ping, which keeps the connection alive but not its transaction.
+        // The end of the last command other than a ping, which keeps the connection alive but not its
+        // transaction.
         let mut active_at = Instant::now();
         let mut was_ping = false;
         loop {
@@ -195,8 +196,9 @@ impl Conn {
         }
     }
 
-    /// Rolls back an idle transaction, and reports that in answer to the next command, because drivers take an unsolicited
-    /// error for a lost connection. The connection must then close, so that nothing runs outside the transaction.
+    /// Rolls back an idle transaction, and reports that in answer to the next command, because drivers take
+    /// an unsolicited error for a lost connection. The connection must then close, so that nothing runs
+    /// outside the transaction.
     async fn end_idle_transaction(&mut self, limit: Duration, closes_at: Instant) {
         let error = self.session.roll_back_idle_transaction(limit).await;
         let instance = Arc::clone(&self.shared.instance);

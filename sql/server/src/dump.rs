@@ -1,8 +1,8 @@
 //! The replication protocol: COM_REGISTER_REPLICA, COM_BINLOG_DUMP and COM_BINLOG_DUMP_GTID.
 //!
-//! A dump sends one event per packet. Each file is announced by an artificial ROTATE event. Heartbeats report the
-//! position while the log is idle, and after transactions that were skipped because the replica has them. As in
-//! MySQL, the connection closes when the dump ends.
+//! A dump sends one event per packet. Each file is announced by an artificial ROTATE event. Heartbeats report
+//! the position while the log is idle, and after transactions that were skipped because the replica has them.
+//! As in MySQL, the connection closes when the dump ends.
 
 use std::ops::Range;
 use std::pin::pin;
@@ -47,7 +47,7 @@ enum DumpStart {
         file: String,
         offset: u64,
     },
-    /// The first one that is not in this set.
+    /// The first transaction that is not in this set.
     After(GtidSet),
 }
 
@@ -97,7 +97,8 @@ impl Conn {
         Ok(())
     }
 
-    /// Handles COM_BINLOG_DUMP, or COM_BINLOG_DUMP_GTID if `has_gtids` is set. The caller must close the connection.
+    /// Handles COM_BINLOG_DUMP, or COM_BINLOG_DUMP_GTID if `has_gtids` is set. The caller must close the
+    /// connection.
     pub(super) async fn dump(&mut self, body: &[u8], has_gtids: bool) -> Result<(), ConnectionError> {
         let connection = Arc::clone(self.session.connection());
         let shutdown = self.shared.instance.drain.closing.clone();
@@ -191,8 +192,8 @@ struct EventSender<'a> {
 }
 
 impl EventSender<'_> {
-    /// Sends the events that precede the first stored one. As in MySQL, a dump by GTID starts at the head of the
-    /// file and skips forward.
+    /// Sends the events that precede the first stored event. As in MySQL, a dump by GTID starts at the head
+    /// of the file and skips forward.
     fn begin(&mut self, description: Event<'_>, has_gtids: bool, has_checksum: bool) {
         let announced = if has_gtids { FIRST_OFFSET } else { self.offset };
         self.send(&dump::artificial_rotate(self.server_id, &self.file, announced, has_checksum));
@@ -242,7 +243,8 @@ impl EventSender<'_> {
     }
 
     fn send_heartbeat(&mut self) {
-        // A version 1 heartbeat has only 32 bits for the position, and one that has wrapped around stops a replica.
+        // A version 1 heartbeat has only 32 bits for the position, and a position that has wrapped around
+        // stops a replica.
         if !self.has_heartbeat_v2 && self.offset > u64::from(u32::MAX) {
             return;
         }

@@ -1,11 +1,12 @@
 //! The memory of large packets. A client whose packet has no room is not read from, so TCP holds it back.
 //!
-//! A statement needs many times the size of its text, and is parsed before it can be admitted. Large commands therefore also
-//! pass a *window*, in order, which limits the total size of those in progress. A command that has waited for the window for
-//! `net_read_timeout` continues without it, so slow commands cannot shut the others out.
+//! A statement needs many times the size of its text, and is parsed before it can be admitted. Large commands
+//! therefore also pass a *window*, in order, which limits the total size of the large commands in progress. A
+//! command that has waited for the window for `net_read_timeout` continues without it, so slow commands
+//! cannot shut the others out.
 //!
-//! An account with limits has a window and a budget of its own. Its commands pass that window first, and soon give up their places
-//! in the server's. Stalled commands therefore keep only their own account waiting.
+//! An account with limits has a window and a budget of its own. Its commands pass that window first, and soon
+//! give up their places in the server's. Stalled commands therefore keep only their own account waiting.
 
 use std::io;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use crate::wait_limits::WaitLimits;
 
 /// Maximum payload size before authentication.
 pub const LOGIN_PAYLOAD_BYTES_MAX: usize = 128 << 10;
-/// Larger payloads are charged to the memory budget. Only a client that has logged in may send one.
+/// Larger payloads are charged to the memory budget. Only a client that has logged in may send such a
+/// payload.
 const UNCHARGED_BYTES_MAX: usize = LOGIN_PAYLOAD_BYTES_MAX;
 /// Interval at which a payload asks again for the memory that it was refused.
 const CHARGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -66,7 +68,7 @@ fn keep_briefly(place: OwnedSemaphorePermit) -> DropGuard {
 }
 
 impl InputMemory {
-    /// Starts a command. That of a session which holds locks must not queue.
+    /// Starts a command. The command of a session that holds locks must not queue.
     pub(super) fn new(connection: Arc<ConnectionHandle>, may_queue: bool) -> InputMemory {
         InputMemory {
             connection: Some(connection),
@@ -75,7 +77,8 @@ impl InputMemory {
         }
     }
 
-    /// Notes that the command's own payload has been read. A file that follows is sent while the statement holds locks.
+    /// Notes that the command's own payload has been read. A file that follows is sent while the statement
+    /// holds locks.
     pub(super) fn end_queueing(&mut self) {
         self.window = None;
     }

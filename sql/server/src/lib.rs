@@ -61,7 +61,8 @@ use auth::AuthState;
 
 /// Time for killed connections to roll back.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of sockets beyond the port's share of descriptors. Each is about to be rejected, or to displace an unfinished login.
+/// Number of sockets beyond the port's share of descriptors. Each is about to be rejected, or to displace an
+/// unfinished login.
 const EXCESS_SOCKETS_MAX: usize = 16;
 
 /// A startup error, as a one-line message for the operator.
@@ -78,7 +79,8 @@ fn start_vector_maintenance(instance: &Instance) {
     supervisor::spawn("vector-maintenance", indexes.maintain(client, move || catalog.snapshot(), stop));
 }
 
-/// Returns the cluster's `lower_case_table_names`. A new cluster gets the `configured` value, and any other must have it.
+/// Returns the cluster's `lower_case_table_names`. A new cluster gets the `configured` value, and any other
+/// must have it.
 async fn name_case(client: &Client, configured: Option<NameCase>) -> Result<NameCase, StartError> {
     let stored = rutile_catalog::meta::name_case::initialize(client, configured.unwrap_or_default()).await;
     let stored = stored.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
@@ -275,7 +277,8 @@ impl Server {
         &self.shared.instance
     }
 
-    /// Lets the clients move to other servers, and closes their connections; see [`rutile_engine::instance::drain`].
+    /// Lets the clients move to other servers, and closes their connections; see
+    /// [`rutile_engine::instance::drain`].
     pub async fn drain(&self) {
         let instance = &self.shared.instance;
         tracing::info!(connections = instance.connection_count(), "draining");
@@ -299,7 +302,7 @@ impl Server {
         self.close_connections(Phase::Aborting).await;
     }
 
-    /// Enters a phase in which connections close, and kills those that remain at the deadline.
+    /// Enters a phase in which connections close, and kills the connections that remain at the deadline.
     async fn close_connections(&self, phase: Phase) {
         let instance = &self.shared.instance;
         self.acceptor.abort();
@@ -316,7 +319,8 @@ impl Server {
         }
     }
 
-    /// Stops the background tasks and leaves the cluster. Call [`Server::drain`] or [`Server::disconnect`] first.
+    /// Stops the background tasks and leaves the cluster. Call [`Server::drain`] or [`Server::disconnect`]
+    /// first.
     pub async fn shutdown(self) {
         let instance = &self.shared.instance;
         instance.shutdown.cancel();
@@ -351,7 +355,8 @@ fn applier_acceptor(shared: Arc<Shared>) -> replica::Acceptor {
 }
 
 async fn accept(shared: Arc<Shared>, listener: TcpListener, connections: TaskTracker) {
-    // A connection counts against the limits only once its task runs, and this loop can get far ahead of the tasks.
+    // A connection counts against the limits only once its task runs, and this loop can get far ahead of the
+    // tasks.
     let sockets = Arc::new(Semaphore::new(rutile_net::descriptors::for_mysql_port() + EXCESS_SOCKETS_MAX));
     while let Ok(permit) = Arc::clone(&sockets).acquire_owned().await {
         match listener.accept().await {

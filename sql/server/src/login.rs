@@ -288,7 +288,7 @@ async fn challenge(
         );
     }
     let matched = matched.filter(|account| accounts.allows_login_from(account, host));
-    // An unknown user goes through the same exchange as one with a password and fails only at the end.
+    // An unknown user goes through the same exchange as a user with a password and fails only at the end.
     let unknown = || {
         let mut unknown = Account::new(AccountName::new(&response.user, host));
         unknown.auth = vec![b'*'];
@@ -297,7 +297,8 @@ async fn challenge(
     let account = matched.cloned().unwrap_or_else(|| Arc::new(unknown()));
     let client_plugin = response.plugin.as_deref().unwrap_or("mysql_native_password");
     let is_empty = |auth: &[u8]| auth.is_empty() || auth == [0];
-    // A client that starts with another plugin than the announced one sends no data, and awaits a new challenge.
+    // A client that starts with a plugin other than the announced plugin sends no data, and awaits a new
+    // challenge.
     let awaits_challenge =
         is_empty(&response.auth) && response.plugin.as_deref().is_some_and(|plugin| plugin != DEFAULT_PLUGIN);
     // Without a password, the client need not have the account's plugin.
@@ -481,9 +482,9 @@ async fn cleartext_password(
     Ok(data)
 }
 
-/// Runs hashing or RSA on a blocking thread, because it takes milliseconds. Logins use at most half of the CPUs, so that
-/// clients without an account cannot starve the others. Each first waits behind those from its own source, so that one host cannot
-/// fill the common queue.
+/// Runs hashing or RSA on a blocking thread, because it takes milliseconds. Logins use at most half of the
+/// CPUs, so that clients without an account cannot starve the others. Each login first waits behind the
+/// logins from its own source, so that one host cannot fill the common queue.
 async fn run_blocking<T: Send + 'static>(
     host: &str,
     work: impl FnOnce() -> T + Send + 'static,

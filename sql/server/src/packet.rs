@@ -2,11 +2,11 @@
 //! bytes continues in the next packet.
 //!
 //! Each connection has one input buffer, and an output buffer while it responds. Nothing is written before
-//! [`PacketIo::flush`], unless the output buffer exceeds [`OUT_BYTES_MAX`]. With compression, the packets travel inside the
-//! frames of [`super::compression`].
+//! [`PacketIo::flush`], unless the output buffer exceeds [`OUT_BYTES_MAX`]. With compression, the packets
+//! travel inside the frames of [`super::compression`].
 //!
-//! Every wait for the socket ends when the connection is killed or makes no progress in time; see [`WaitLimits`]. The
-//! exception is the wait for the start of a command, which the caller limits.
+//! Every wait for the socket ends when the connection is killed or makes no progress in time; see
+//! [`WaitLimits`]. The exception is the wait for the start of a command, which the caller limits.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,7 +30,8 @@ use super::wait_limits::WaitLimits;
 pub const PACKET_PAYLOAD_BYTES_MAX: usize = 0xff_ffff;
 /// Size at which the output buffer is flushed in the middle of a result set.
 pub const OUT_BYTES_MAX: usize = 64 << 10;
-/// Initial size of the output buffer. Each response allocates its own, so that all connections reuse the same few blocks.
+/// Initial size of the output buffer. Each response allocates its own, so that all connections reuse the same
+/// few blocks.
 const OUT_BYTES_MIN: usize = 16 << 10;
 /// A larger input buffer is freed after each command.
 const IDLE_BUFFER_BYTES_MAX: usize = 16 << 10;
@@ -234,8 +235,8 @@ impl PacketIo {
         Ok(())
     }
 
-    /// Starts a new command: resets the sequence number, and frees the output buffer and an oversized input buffer.
-    /// A large command is charged to `memory`.
+    /// Starts a new command: resets the sequence number, and frees the output buffer and an oversized input
+    /// buffer. A large command is charged to `memory`.
     pub(super) fn begin_command(&mut self, memory: InputMemory) {
         self.sequence = 0;
         self.is_idle = true;
@@ -259,8 +260,8 @@ impl PacketIo {
         }
     }
 
-    /// Reads the PROXY protocol header that may precede the first packet, and returns the client's address if there is
-    /// one. Not cancel-safe.
+    /// Reads the PROXY protocol header that may precede the first packet, and returns the client's address if
+    /// there is one. Not cancel-safe.
     ///
     /// # Errors
     ///
@@ -280,7 +281,8 @@ impl PacketIo {
     ///
     /// # Errors
     ///
-    /// Fails on an I/O error, an oversized payload, a lack of memory, a wrong sequence number or a corrupt frame.
+    /// Fails on an I/O error, an oversized payload, a lack of memory, a wrong sequence number or a corrupt
+    /// frame.
     pub async fn read(&mut self) -> Result<Bytes, PacketError> {
         let (first, mut more) = self.read_one(0).await?;
         self.input_memory.end_queueing();
@@ -333,7 +335,8 @@ impl PacketIo {
         filled
     }
 
-    /// Starts a packet; the caller appends its payload to the returned buffer and calls [`PacketIo::end_packet`].
+    /// Starts a packet; the caller appends its payload to the returned buffer and calls
+    /// [`PacketIo::end_packet`].
     pub fn begin_packet(&mut self) -> &mut Vec<u8> {
         if self.out.capacity() == 0 {
             self.out.reserve(OUT_BYTES_MIN);
@@ -360,7 +363,7 @@ impl PacketIo {
 
     /// Splits a large payload into packets in place, working backwards to avoid a second copy.
     fn split_packet(&mut self, start: usize, length: usize) {
-        // A payload that fills its last packet is followed by an empty one.
+        // A payload that fills its last packet is followed by an empty packet.
         let extra_packets = length / PACKET_PAYLOAD_BYTES_MAX;
         self.out.reserve_exact(4 * extra_packets);
         self.out.resize(start + 4 + length + 4 * extra_packets, 0);

@@ -37,7 +37,7 @@ pub struct Signature<'a> {
 /// Query attributes: named values that the client attaches to a statement.
 pub type Attributes = Vec<(String, Datum)>;
 
-/// Size up to which the names of attributes are kept for the next execution. Larger ones must be sent again.
+/// Size up to which the names of attributes are kept for the next execution. Longer names must be sent again.
 const KEPT_NAME_BYTES_MAX: usize = 1024;
 
 /// COM_STMT_EXECUTE's flag for "the number of parameters follows".
@@ -54,7 +54,7 @@ pub struct Execute {
     pub attributes: Attributes,
 }
 
-/// Decodes the payload after the statement ID. `bound` holds the previous types and is updated if new ones
+/// Decodes the payload after the statement ID. `bound` holds the previous types and is updated if new types
 /// are sent. A parameter with long data has no value in the payload. Strings are in `charset`.
 /// `with_attributes` means that query attributes may follow the parameters.
 ///
@@ -214,8 +214,8 @@ fn read_value(
         C::MYSQL_TYPE_FLOAT => Datum::Double(f64::from(f32::from_le_bytes(reader.array()?))),
         C::MYSQL_TYPE_DOUBLE => Datum::Double(f64::from_le_bytes(reader.array()?)),
         C::MYSQL_TYPE_DATE => date_value(read_datetime(reader, "DATE")?.0.to_date(), derived),
-        // The value of a parameter has six fractional digits, but a whole second is stored in a string without
-        // them.
+        // The value of a parameter has six fractional digits, but a whole second is stored in a string
+        // without them.
         C::MYSQL_TYPE_DATETIME | C::MYSQL_TYPE_TIMESTAMP => match read_datetime(reader, "DATETIME")? {
             (time, Some(offset_minutes)) => Datum::String(format_with_offset(time, offset_minutes)),
             (time, None) if assigned_to == Some(Family::String) && time.micros() == 0 => {
@@ -232,8 +232,8 @@ fn read_value(
         C::MYSQL_TYPE_DECIMAL | C::MYSQL_TYPE_NEWDECIMAL => {
             let text = String::from_utf8_lossy(reader.lenenc_bytes()?);
             match assigned_to {
-                // A plan is built for one precision and scale, but takes any text, and these columns store the
-                // same value from both.
+                // A plan is built for one precision and scale, but takes any text, and these columns store
+                // the same value from both.
                 Some(Family::Decimal | Family::Double) => Datum::String(text.into_owned()),
                 _ => {
                     let prefix = Decimal::parse_prefix(text.trim_start());

@@ -1,8 +1,9 @@
-//! The [PROXY protocol](https://www.haproxy.org/download/2.6/doc/proxy-protocol.txt), versions 1 and 2, with which a
-//! load balancer passes on the address of its client.
+//! The [PROXY protocol](https://www.haproxy.org/download/2.6/doc/proxy-protocol.txt), versions 1 and 2, with
+//! which a load balancer passes on the address of its client.
 //!
-//! Only a peer in `proxy_protocol_networks` may send a header, and it need not. The server speaks first in the MySQL
-//! protocol, so it sends its greeting, and then tells a header from the client's first packet by the first four bytes.
+//! Only a peer in `proxy_protocol_networks` may send a header, and it need not. The server speaks first in
+//! the MySQL protocol, so it sends its greeting, and then tells a header from the client's first packet by
+//! the first four bytes.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -12,21 +13,21 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 const V1_SIGNATURE: &[u8] = b"PROXY ";
 const V1_BYTES_MAX: usize = 107;
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// Version 2 and a command: a connection of the proxy itself, or one of a client.
+/// Version 2 and a command: a connection of the proxy itself, or a client's connection.
 const V2_LOCAL: u8 = 0x20;
 const V2_PROXY: u8 = 0x21;
 /// Address families and transport protocols.
 const V2_TCP4: u8 = 0x11;
 const V2_TCP6: u8 = 0x21;
 
-/// Returns whether the first bytes of a connection begin a header. Those of a MySQL packet end with the sequence
-/// number 1.
+/// Returns whether the first bytes of a connection begin a header. The first four bytes of a MySQL packet end
+/// with the sequence number 1.
 pub(super) fn begins_header(start: &[u8; 4]) -> bool {
     V1_SIGNATURE.starts_with(start) || V2_SIGNATURE.starts_with(start)
 }
 
-/// Reads the rest of a header that begins with `start`, and nothing beyond it. Returns the client's address, unless the
-/// header has none.
+/// Reads the rest of a header that begins with `start`, and nothing beyond it. Returns the client's address,
+/// unless the header has none.
 pub(super) async fn read_header(
     start: [u8; 4],
     stream: &mut (impl AsyncRead + Unpin),
@@ -90,8 +91,8 @@ where
     Some(SocketAddr::new(IpAddr::from(*body.first_chunk::<N>()?), u16::from_be_bytes([ports[0], ports[1]])))
 }
 
-/// Returns the address of a client that `proxy` knows as `source`. The loopback interface of another machine is not
-/// ours, so such a client has the proxy's address.
+/// Returns the address of a client that `proxy` knows as `source`. The loopback interface of another machine
+/// is not ours, so such a client has the proxy's address.
 pub(super) fn client_address(proxy: SocketAddr, source: SocketAddr) -> SocketAddr {
     if source.ip().to_canonical().is_loopback() && !proxy.ip().to_canonical().is_loopback() {
         return proxy;

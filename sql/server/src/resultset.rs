@@ -1,6 +1,6 @@
-//! Encodes rows from Arrow columns or from a point read into the output buffer, in the text (COM_QUERY) or binary
-//! (COM_STMT_EXECUTE) protocol. Each column's array and type are matched once per batch, and most cells are
-//! written without allocating.
+//! Encodes rows from Arrow columns or from a point read into the output buffer, in the text (COM_QUERY) or
+//! binary (COM_STMT_EXECUTE) protocol. Each column's array and type are matched once per batch, and most
+//! cells are written without allocating.
 
 use arrow::array::{
     Array, ArrayRef, AsArray, BinaryArray, Decimal128Array, Decimal256Array, Float64Array, Int64Array,
@@ -79,8 +79,8 @@ pub struct BatchWriter<'a> {
 }
 
 /// Casts arrays that an operator produced in another representation (views, large offsets, dictionaries) to
-/// the canonical one for their type, and converts TIMESTAMP values to `zone`. Returns `None` if no array
-/// changes.
+/// the canonical representation for their type, and converts TIMESTAMP values to `zone`. Returns `None` if no
+/// array changes.
 ///
 /// # Errors
 ///
@@ -191,7 +191,8 @@ pub(super) fn write_point_row(
     debug_assert!(decoded.is_ok());
 }
 
-/// Encodes the header, the NULLs and the integers of one row, whatever its source. Strings are the same in both formats.
+/// Encodes the header, the NULLs and the integers of one row, whatever its source. Strings are the same in
+/// both formats.
 #[derive(Clone, Copy)]
 struct RowEncoder {
     format: RowFormat,

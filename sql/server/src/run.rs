@@ -79,7 +79,8 @@ impl Conn {
         Err(client_disconnected())
     }
 
-    /// Like [`Conn::start_statement`], for a statement that may run a procedure. Sends its result sets meanwhile.
+    /// Like [`Conn::start_statement`], for a statement that may run a procedure. Sends its result sets
+    /// meanwhile.
     async fn start_call(
         &mut self,
         statement: Arc<Statement>,
@@ -293,7 +294,8 @@ impl Conn {
     }
 }
 
-/// Sends the result sets of a procedure until it ends. Each announces a further result, at least the status of CALL.
+/// Sends the result sets of a procedure until it ends. Each announces a further result, at least the status
+/// of CALL.
 async fn send_results(
     io: &mut PacketIo,
     mut results: mpsc::Receiver<ProcedureResult>,

@@ -1,5 +1,5 @@
-//! HTTP status port: serves `/status` (liveness), `/ready` (readiness) and `/preferred` (routing) as JSON, and `/metrics`
-//! for Prometheus.
+//! HTTP status port: serves `/status` (liveness), `/ready` (readiness) and `/preferred` (routing) as JSON,
+//! and `/metrics` for Prometheus.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -105,7 +105,7 @@ async fn backup_metrics(instance: &Instance) -> Vec<MetricFamily> {
     let Ok(Ok((tasks, last))) = tokio::time::timeout(Duration::from_secs(1), read).await else {
         return Vec::new();
     };
-    // Without a backup there is no age, and 0 would look like a fresh one.
+    // Without a backup there is no age, and 0 would look like a fresh backup.
     let age =
         |ts: Option<Timestamp>| ts.map_or(f64::NAN, |ts| (rutile_client::clock::age_ms(ts) / 1000) as f64);
     let lag = age(tasks.iter().filter(|task| !task.schedule.is_periodic).map(BackupTask::until).min());
@@ -223,8 +223,8 @@ fn report_health(instance: &Instance, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Returns the name of the check that keeps the process from taking new clients, if any. A drain comes first, because
-/// it is final.
+/// Returns the name of the check that keeps the process from taking new clients, if any. A drain comes first,
+/// because it is final.
 fn unready_state() -> Option<String> {
     let failed = rutile_health::local_findings().into_iter().filter(|finding| finding.fails_ready);
     failed.map(|finding| finding.check).min_by_key(|check| check != checks::DRAINING.name)

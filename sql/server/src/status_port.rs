@@ -1,5 +1,5 @@
-//! The status port's listener. It serves the calls of other SQL servers from before this server joins the cluster
-//! until it has left, and the HTTP pages once they exist.
+//! The status port's listener. It serves the calls of other SQL servers from before this server joins the
+//! cluster until it has left, and the HTTP pages once they exist.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
-/// A status port whose pages do not exist yet. Requests for them wait, but `/ready` and `/preferred` fail at once.
+/// A status port whose pages do not exist yet. Requests for them wait, but `/ready` and `/preferred` fail at
+/// once.
 pub struct StatusPort {
     pages: watch::Sender<Option<Router>>,
 }

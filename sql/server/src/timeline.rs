@@ -1,8 +1,8 @@
 //! The start of a new timeline, after `rutile recover` has given the cluster a new ID.
 //!
-//! Invariant: no SQL server serves, sequences or backs up under a new ID until all steps are durable. Each step compares
-//! a stored ID within its own transaction, so it takes effect once, even if several servers start together, or one dies
-//! or stalls midway.
+//! Invariant: no SQL server serves, sequences or backs up under a new ID until all steps are durable. Each
+//! step compares a stored ID within its own transaction, so it takes effect once, even if several servers
+//! start together, or one dies or stalls midway.
 
 use rutile_catalog::meta;
 use rutile_client::Client;

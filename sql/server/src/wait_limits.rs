@@ -18,7 +18,8 @@ pub struct WaitLimits {
 }
 
 impl WaitLimits {
-    /// Completes an operation. One that need not wait succeeds even on a killed connection, and starts no timer.
+    /// Completes an operation. An operation that need not wait succeeds even on a killed connection, and
+    /// starts no timer.
     pub(super) async fn run<T>(
         &self,
         timeout: Duration,

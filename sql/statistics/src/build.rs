@@ -167,12 +167,13 @@ struct ColumnSample {
     offset: usize,
     /// The keys of the non-NULL values with their row indexes, sorted.
     keys: Vec<(SortKey, u32)>,
-    /// Number of sampled rows, including those that are NULL.
+    /// Number of sampled rows, including the rows in which the column is NULL.
     rows: usize,
     bytes: usize,
 }
 
-/// A key whose first bytes are stored inline, so that most comparisons follow no pointer. It sorts like its bytes.
+/// A key whose first bytes are stored inline, so that most comparisons follow no pointer. It sorts like its
+/// bytes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SortKey {
     /// The first `INLINE_BYTES` as a big-endian number, padded with zeros.
@@ -271,7 +272,7 @@ impl ColumnSample {
         if column.ty.family() == Family::Json || column.ty.is_geometry() {
             return Ok(stats);
         }
-        // The rows are picked at random, because evenly spaced ones would miss periodic values.
+        // The rows are picked at random, because evenly spaced rows would miss periodic values.
         let mut random = StdRng::seed_from_u64(0);
         let step = quantile_rows(self.rows);
         for start in (0..self.rows).step_by(step).filter(|_| !column.ty.is_blob()) {

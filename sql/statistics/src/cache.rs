@@ -1,8 +1,9 @@
-//! The per-server statistics cache. The counts and the summary of every table are resident. Whole analyses are loaded
-//! on demand into a cache of bounded size, which also retains the earlier ones that plan baselines refer to.
+//! The per-server statistics cache. The counts and the summary of every table are resident. Whole analyses
+//! are loaded on demand into a cache of bounded size, which also retains the earlier analyses that plan
+//! baselines refer to.
 //!
-//! Invariant: an entry holds the stored record of one statistics version, and is only replaced by that of a version at
-//! least as high. So updates may arrive repeatedly and in any order.
+//! Invariant: an entry holds the stored record of one statistics version, and is only replaced by the record
+//! of a version at least as high. So updates may arrive repeatedly and in any order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -28,7 +29,7 @@ use super::store::{
 const MEMORY_FACTOR: usize = 5;
 /// Number of locks among which the loads of analyses are divided by table.
 const LOAD_LOCKS: usize = 16;
-/// Time for which a statement waits for the load of another one before it starts its own.
+/// Time for which a statement waits for another statement's load before it starts its own load.
 const LOAD_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The version and revision of an analysis.
@@ -46,7 +47,7 @@ pub struct Statistics {
     pending: DashMap<TableId, PendingCounts, ahash::RandomState>,
     /// The tables whose counts or summaries may have changed since [`Statistics::take_changed`].
     changed: Mutex<ahash::AHashSet<TableId>>,
-    /// Held during a flush, so that a second one returns only after all earlier changes are stored.
+    /// Held during a flush, so that a second flush returns only after all earlier changes are stored.
     flush_lock: tokio::sync::Mutex<()>,
     /// Incremented whenever a table's statistics are replaced, which may make earlier plans obsolete.
     generation: AtomicU64,
@@ -59,13 +60,13 @@ struct StatsEntry {
     /// The statistics version at which `record` was read or written.
     as_of: u64,
     record: TableRecord,
-    /// The counts that planning uses with one version of the definition. They include the pending changes as of their
-    /// first use, so that planning does not contend with commits.
+    /// The counts that planning uses with one version of the definition. They include the pending changes as
+    /// of their first use, so that planning does not contend with commits.
     planned: Option<(i64, Option<TableCounts>)>,
 }
 
-/// The unflushed changes of one table. Commits add to them under the map's shared lock, and a flush removes them under
-/// its exclusive lock.
+/// The unflushed changes of one table. Commits add to them under the map's shared lock, and a flush removes
+/// them under its exclusive lock.
 #[derive(Debug, Default)]
 struct PendingCounts {
     rows: AtomicI64,
@@ -108,7 +109,8 @@ fn scale(analyzed_rows: f64, counts: Option<TableCounts>) -> (f64, f64) {
 pub struct Analysis {
     key: AnalysisKey,
     stored: StoredStats,
-    /// The statistics that were last built from `stored`, with the version of the definition that they are for.
+    /// The statistics that were last built from `stored`, with the version of the definition that they are
+    /// for.
     built: RwLock<Option<(i64, Arc<TableStats>)>>,
     weight_bytes: usize,
 }
@@ -146,7 +148,7 @@ fn capacity_bytes() -> usize {
 
 impl Default for AnalysisCache {
     fn default() -> AnalysisCache {
-        // An entry must fit into its shard, so there is only one.
+        // An entry must fit into its shard, so the cache has a single shard.
         let mut options = OptionsBuilder::new();
         options.shards(1).estimated_items_capacity(1024).weight_capacity(capacity_bytes() as u64);
         let options = options.build().expect("the capacities are set");
@@ -178,15 +180,16 @@ impl memory::Cache for Statistics {
 pub struct StatsSnapshot(Vec<(TableId, Option<AnalysisId>)>);
 
 impl StatsSnapshot {
-    /// Returns whether both snapshots are of the same tables. A table that was created again is another table.
+    /// Returns whether both snapshots are of the same tables. A table that was created again is another
+    /// table.
     pub fn has_same_tables(&self, other: &StatsSnapshot) -> bool {
         self.0.iter().map(|(table, _)| table).eq(other.0.iter().map(|(table, _)| table))
     }
 }
 
 impl Statistics {
-    /// Returns a table's statistics, which are pseudo statistics if it was never analyzed. Returns `None` if its analysis
-    /// is neither in `loaded` nor in the cache.
+    /// Returns a table's statistics, which are pseudo statistics if it was never analyzed. Returns `None` if
+    /// its analysis is neither in `loaded` nor in the cache.
     pub fn try_table_stats(&self, table: &TableInfo, loaded: &[Arc<Analysis>]) -> Option<Arc<TableStats>> {
         let TableRecord { counts, summary } = self.planned_record(table);
         let Some(summary) = summary else { return Some(pseudo(counts)) };
@@ -195,7 +198,8 @@ impl Statistics {
         Some(self.analyses.0.get(&key).or_else(own)?.stats(table, counts))
     }
 
-    /// Returns a table's statistics without those of its columns and without quantiles. They are always in memory.
+    /// Returns a table's statistics without the statistics of its columns and without quantiles. They are
+    /// always in memory.
     pub fn summary_stats(&self, table: &TableInfo) -> Arc<TableStats> {
         let TableRecord { counts, summary } = self.planned_record(table);
         let Some(summary) = summary else { return pseudo(counts) };
@@ -226,7 +230,7 @@ impl Statistics {
         Ok(analysis.map_or_else(|| pseudo(counts), |analysis| analysis.stats(table, counts)))
     }
 
-    /// Returns the last analyses of those of `tables` that have one, and loads them if necessary.
+    /// Returns the last analysis of each of `tables` that has been analyzed, and loads it if necessary.
     ///
     /// # Errors
     ///
@@ -264,7 +268,8 @@ impl Statistics {
         Ok(self.read_analysis(client, table).await?.map(|analysis| analysis.stored.clone()))
     }
 
-    /// Gives a table the last analysis of another with the same columns and indexes. Returns whether there is one.
+    /// Gives a table the last analysis of another table with the same columns and indexes. Returns whether
+    /// such an analysis exists.
     ///
     /// # Errors
     ///
@@ -345,7 +350,8 @@ impl Statistics {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Returns the tables that have statistics, or had pending changes at the last [`Statistics::rescale_changed`].
+    /// Returns the tables that have statistics, or had pending changes at the last
+    /// [`Statistics::rescale_changed`].
     pub(super) fn table_ids(&self) -> Vec<TableId> {
         self.tables.iter().map(|entry| *entry.key()).collect()
     }
@@ -377,8 +383,8 @@ impl Statistics {
         StatsSnapshot(tables.map(|table| (table.id, self.analysis_id(table.id))).collect())
     }
 
-    /// Returns the statistics of `tables` from the analyses in `snapshot`, scaled to the current row counts. Returns
-    /// `None` if one of them has been evicted.
+    /// Returns the statistics of `tables` from the analyses in `snapshot`, scaled to the current row counts.
+    /// Returns `None` if one of them has been evicted.
     pub fn at_snapshot<'t>(
         &self,
         snapshot: &StatsSnapshot,
@@ -399,7 +405,7 @@ impl Statistics {
         Some(earlier)
     }
 
-    /// Installs those records that are not older than the cached ones.
+    /// Installs the records that are not older than the cached records.
     fn apply(&self, update: Update) {
         let version = update.version;
         let mut is_replaced = false;

@@ -1,11 +1,11 @@
 //! Estimates the number of distinct values (NDV) from a sample of rows.
 //!
-//! This is the Duj1 estimator (Haas et al., VLDB '95). With `d` values in `n` rows, `f1` of them occurring once,
-//! and a sampling rate `q`, the estimate is `d / (1 − (1 − q) · f1 / n)`. It underestimates skewed data, so
-//! frequent values are counted separately.
+//! This is the Duj1 estimator (Haas et al., VLDB '95). With `d` values in `n` rows, `f1` of them occurring
+//! once, and a sampling rate `q`, the estimate is `d / (1 − (1 − q) · f1 / n)`. It underestimates skewed
+//! data, so frequent values are counted separately.
 //!
-//! It assumes that rows are sampled independently. If neighboring rows are sampled together, it is applied twice: to
-//! the rows within those cells, and to the cells.
+//! It assumes that rows are sampled independently. If neighboring rows are sampled together, it is applied
+//! twice: to the rows within those cells, and to the cells.
 
 use std::collections::HashSet;
 
@@ -70,8 +70,8 @@ impl SampledCells {
         let seen_values = groups_per_value.len() as f64;
         let groups = estimate_ndv(rows_per_group.into_iter(), (sample_rate / self.scan_rate).min(1.0));
         let ndv = estimate_ndv(groups_per_value.into_iter(), self.scan_rate * seen_groups / groups);
-        // A table has no more values than changes of value between neighbors. That bounds a column such as a date,
-        // whose values each fill many cells, of which only one is sampled.
+        // A table has no more values than changes of value between neighbors. That bounds a column such as a
+        // date, whose values each fill many cells, of which only one is sampled.
         let changes = (groups - all_cells.len() as f64) / self.scan_rate;
         ndv.min(changes).max(seen_values)
     }

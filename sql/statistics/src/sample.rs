@@ -1,10 +1,11 @@
 //! Row sampling for ANALYZE.
 //!
-//! A small table is scanned region by region into a reservoir (Vitter's algorithm R), so that every row is equally
-//! likely to be sampled, whatever the distribution of the keys. A large one is sampled by the stores (`store_sample`).
+//! A small table is scanned region by region into a reservoir (Vitter's algorithm R), so that every row is
+//! equally likely to be sampled, whatever the distribution of the keys. A large table is sampled by the
+//! stores (`store_sample`).
 //!
-//! TiKV cannot do that. There, only the first rows of each region are scanned if a table has more than `SCAN_ROWS_MAX`
-//! rows. Regions have similar sizes, so that sample is still spread evenly.
+//! TiKV's stores cannot sample. On TiKV, only the first rows of each region are scanned if a table has more
+//! than `SCAN_ROWS_MAX` rows. Regions have similar sizes, so that sample is still spread evenly.
 
 use std::sync::Arc;
 
@@ -58,7 +59,8 @@ impl RowSample {
         if self.is_complete() { 1.0 } else { (self.pairs.len() as f64 / self.rows).max(1e-9) }
     }
 
-    /// Estimates the table's number of distinct values, given the indexes of the sampled rows that have each value.
+    /// Estimates the table's number of distinct values, given the indexes of the sampled rows that have each
+    /// value.
     pub fn ndv(&self, values: impl Iterator<Item = impl Iterator<Item = usize>>) -> f64 {
         match &self.cells {
             Some(cells) => cells.estimate_ndv(values, self.sample_rate()),
@@ -67,8 +69,8 @@ impl RowSample {
     }
 }
 
-/// Samples a table. `counted` is its row count according to the modification counters, if known. The stores give
-/// low priority to a sample that `is_automatic`.
+/// Samples a table. `counted` is its row count according to the modification counters, if known. The stores
+/// give low priority to a sample that `is_automatic`.
 ///
 /// # Errors
 ///
@@ -132,7 +134,7 @@ async fn scan(
     let limit = counted.map(|_| SCAN_ROWS_MAX.div_ceil(ranges.len().max(1)));
     let mut is_truncated = false;
     for range in ranges {
-        // Statistics need no consistent snapshot, and a single one could fall behind the GC safe point.
+        // Statistics need no consistent snapshot, and a single snapshot could fall behind the GC safe point.
         let snapshot = client.snapshot(client.timestamp().await?);
         let mut scanner = snapshot.scan(range, ScanOptions { limit, ..ScanOptions::default() });
         let offered_before = reservoir.offered;

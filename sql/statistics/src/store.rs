@@ -8,7 +8,8 @@
 //! mstat/c table_id   row count and modification count: TableCounts as JSON
 //! ```
 //!
-//! A version commits together with its diff and its records, so a server that follows the diffs misses no change.
+//! A version commits together with its diff and its records, so a server that follows the diffs misses no
+//! change.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -410,7 +411,8 @@ pub(super) async fn all(client: &Client) -> Result<Update> {
     Ok(update)
 }
 
-/// Returns the current records of the tables that have changed after version `known`, or `None` if a diff is missing.
+/// Returns the current records of the tables that have changed after version `known`, or `None` if a diff is
+/// missing.
 pub(super) async fn changes_since(client: &Client, known: u64) -> Result<Option<Update>> {
     let snapshot = client.snapshot(client.timestamp().await?);
     let version = version_at(&snapshot).await?;

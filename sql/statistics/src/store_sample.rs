@@ -1,7 +1,7 @@
 //! Sampling of a large table by the stores, which read only a part of it (the `SampleRows` request).
 //!
-//! A first pass estimates the table's size from a few cells of neighboring rows. That gives the rates of the second
-//! pass, which returns the rows. The work of both is bounded, however large the table is.
+//! A first pass estimates the table's size from a few cells of neighboring rows. That gives the rates of the
+//! second pass, which returns the rows. The work of both is bounded, however large the table is.
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,8 @@ use rutile_schema::statistics::model::SAMPLE_ROWS_MAX;
 const REGIONS_MAX: usize = 256;
 /// Number of cells that the first pass reads.
 const FIRST_PASS_CELLS: usize = 256;
-/// The rows and the stored bytes that the second pass aims to read. A table of up to twice that size is read completely.
+/// The rows and the stored bytes that the second pass aims to read. A table of up to twice that size is read
+/// completely.
 const SCAN_ROWS_MAX: f64 = 1e6;
 const SCAN_BYTES_MAX: f64 = 128.0 * 1024.0 * 1024.0;
 const RESPONSE_BYTES_MAX: u64 = 2 << 20;
@@ -27,7 +28,7 @@ const CONCURRENT_REQUESTS: usize = 4;
 #[derive(Clone)]
 struct ChosenRange {
     keys: KeyRange,
-    /// Number of regions that this one stands for.
+    /// Number of regions that this region stands for.
     scale: f64,
 }
 
@@ -35,7 +36,7 @@ struct ChosenRange {
 #[derive(Default)]
 pub(super) struct Estimate {
     pub rows: f64,
-    /// Number of rows that the stores have read. It equals `rows` if that is exact.
+    /// Number of rows that the stores have read. It equals `rows` if the row count is exact.
     pub scanned_rows: f64,
     scanned_bytes: f64,
     stored_bytes: f64,
@@ -76,7 +77,8 @@ fn rates_for(table: &Estimate, bytes_max: usize) -> Rates {
     Rates { cell_rate, row_rate, cells_min: 1 }
 }
 
-/// Passes a sample of about `bytes_max` at most to `offer`. `partitions` has the region ranges of each partition.
+/// Passes a sample of about `bytes_max` at most to `offer`. `partitions` has the region ranges of each
+/// partition.
 pub(super) async fn read(
     client: &Client,
     partitions: &[Vec<KeyRange>],

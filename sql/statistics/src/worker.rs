@@ -1,5 +1,6 @@
 //! ANALYZE TABLE, and the background task that keeps a server's statistics current: it flushes modification
-//! counts, loads other servers' results and runs auto-analyze for the tables that are assigned to this server.
+//! counts, loads other servers' results and runs auto-analyze for the tables that are assigned to this
+//! server.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -32,14 +33,16 @@ const TICK: Duration = Duration::from_secs(1);
 const FLUSH_TICKS: u32 = 5;
 /// Minimum number of ticks between searches for the statistics of dropped tables.
 const REMOVAL_TICKS_MIN: u32 = 10;
-/// Number of tables that add a tick to the interval of a search, so that its share of the CPU does not grow with them.
+/// Number of tables that add a tick to the interval of a search, so that its share of the CPU does not grow
+/// with them.
 const TABLES_PER_TICK: usize = 5000;
-/// Maximum number of tables below [`PSEUDO_ROWS_MIN`] rows that one search selects for auto-analyze, divided among
-/// the servers. Their statistics matter least, and a database per customer has very many of them.
+/// Maximum number of tables below [`PSEUDO_ROWS_MIN`] rows that one search selects for auto-analyze, divided
+/// among the servers. Their statistics matter least, and a database per customer has very many of them.
 const SMALL_TABLES_MAX: usize = 8;
 /// Minimum interval between automatic analyses of a table that is still being written.
 const AUTO_ANALYZE_INTERVAL_MIN: Duration = Duration::from_secs(60);
-/// Minimum interval between automatic analyses of any table, as a multiple of the duration of the last one.
+/// Minimum interval between automatic analyses of any table, as a multiple of the duration of the last
+/// analysis.
 const AUTO_ANALYZE_PAUSE_FACTOR: u32 = 10;
 /// Timeout of the final flush at shutdown.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,8 +59,8 @@ pub struct AutoAnalyze {
     pub rows_min: u64,
 }
 
-/// Analyzes a table and stores the result. `histograms` requests MySQL histograms in addition to those that
-/// its columns already have. An analysis that `is_automatic` yields the CPU to clients.
+/// Analyzes a table and stores the result. `histograms` requests MySQL histograms in addition to the
+/// histograms that its columns already have. An analysis that `is_automatic` yields the CPU to clients.
 ///
 /// # Errors
 ///
@@ -98,7 +101,7 @@ pub fn analyze<'a>(
     })
 }
 
-/// Drops the MySQL histograms of `columns` and returns the columns that had one.
+/// Drops the MySQL histograms of `columns` and returns the columns that had a histogram.
 ///
 /// # Errors
 ///
@@ -118,8 +121,8 @@ pub async fn drop_histograms(
     Ok(dropped)
 }
 
-/// Gives a table that has got a new ID the statistics of its `old` definition, with these counts. Columns that are new or
-/// have another type lose theirs, and make the table due for an analysis.
+/// Gives a table that has got a new ID the statistics of its `old` definition, with these counts. Columns
+/// that are new or have another type lose theirs, and make the table due for an analysis.
 ///
 /// The change of the ID has been committed, so a failure is only logged.
 pub async fn carry_over(
@@ -166,8 +169,8 @@ impl PeerRequest for LoadStatistics {
     type Response = ();
 }
 
-/// Returns when the other servers have the statistics that a statement has stored. One that fails to load them now does so
-/// on a later tick.
+/// Returns when the other servers have the statistics that a statement has stored. A server that fails to
+/// load them now loads them on a later tick.
 pub async fn announce(catalog: &Catalog, table: TableId) {
     catalog.peers().call_others(LoadStatistics(table), ANNOUNCEMENT_TIMEOUT).await;
 }
@@ -183,7 +186,7 @@ pub struct StatsWorker {
     pub analyzed: HashMap<TableId, LastAnalysis>,
 }
 
-/// The last automatic analysis of a table, which determines when the next one may start.
+/// The last automatic analysis of a table, which determines when the next analysis may start.
 #[derive(Debug)]
 pub struct LastAnalysis {
     ended: Instant,
@@ -193,8 +196,8 @@ pub struct LastAnalysis {
 }
 
 impl LastAnalysis {
-    /// Records the current modification count and returns whether the table may be analyzed again. A table whose
-    /// writes have stopped, as after a load, need not wait for the usual interval.
+    /// Records the current modification count and returns whether the table may be analyzed again. A table
+    /// whose writes have stopped, as after a load, need not wait for the usual interval.
     fn allows_next(&mut self, modified: u64) -> bool {
         let is_quiet = std::mem::replace(&mut self.modified, modified) == modified;
         let elapsed = self.ended.elapsed();
@@ -203,7 +206,8 @@ impl LastAnalysis {
     }
 }
 
-/// The progress of auto-analyze. A table is examined only when its statistics, its definition or the settings change.
+/// The progress of auto-analyze. A table is examined only when its statistics, its definition or the settings
+/// change.
 #[derive(Default)]
 struct Candidates {
     /// The settings and the schema version with which the tables were last examined.
@@ -212,7 +216,7 @@ struct Candidates {
     small: BTreeSet<TableId>,
     /// The other tables whose statistics were outdated then.
     large: BTreeSet<TableId>,
-    /// Those of them that wait for their analysis.
+    /// The outdated tables that wait for their analysis.
     due: VecDeque<TableId>,
 }
 
@@ -311,7 +315,8 @@ impl StatsWorker {
         tables.retain(|id| schema.table_by_id(*id).is_none());
     }
 
-    /// Updates the outdated tables. `changed` has those whose statistics have changed since the last tick.
+    /// Updates the outdated tables. `changed` has the tables whose statistics have changed since the last
+    /// tick.
     fn examine(
         &self,
         mut changed: ahash::AHashSet<TableId>,
@@ -338,7 +343,7 @@ impl StatsWorker {
         }
     }
 
-    /// Returns those of the `outdated` tables that this server may analyze now, up to its share of `limit`.
+    /// Returns the `outdated` tables that this server may analyze now, up to its share of `limit`.
     fn find_due(
         &mut self,
         outdated: &BTreeSet<TableId>,

@@ -13,8 +13,8 @@ use super::directory::PartitionId;
 use super::keys;
 use super::shared::{Layout, VectorIndex};
 
-/// Checks that every row has exactly one entry, and that a search can find it. Returns a description of the first
-/// mismatch.
+/// Checks that every row has exactly one entry, and that a search can find it. Returns a description of the
+/// first mismatch.
 ///
 /// # Errors
 ///

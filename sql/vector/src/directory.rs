@@ -1,19 +1,20 @@
 //! The directory of a vector index: the centroid of each partition.
 //!
-//! It is stored as a log that only grows. A record sets the centroid of an existing partition or of the next new
-//! one. A cached directory is therefore brought up to date by reading the end of the log.
+//! It is stored as a log that only grows. A record sets the centroid of an existing partition or of the next
+//! new partition. A cached directory is therefore brought up to date by reading the end of the log.
 
 use std::sync::Arc;
 
 use rutile_expr::vector::kernel::squared_distance;
 
-/// A partition is split once it has more entries than this, or than [`Directory::entries_max`] in a large index.
+/// A partition is split once it has more entries than this, or than [`Directory::entries_max`] in a large
+/// index.
 const ENTRIES_MAX: usize = 256;
 /// Number of nearest centroids with which the entries of a partition are always compared.
 const NEIGHBORS_MIN: usize = 24;
-/// An entry is also compared with every centroid whose squared distance from the entry's own centroid is within
-/// this multiple of the entry's. The triangle inequality gives 4, but in many dimensions the two directions are
-/// almost orthogonal.
+/// An entry is also compared with every centroid whose squared distance from the entry's own centroid is
+/// within this multiple of the entry's. The triangle inequality gives 4, but in many dimensions the two
+/// directions are almost orthogonal.
 const NEIGHBOR_RADIUS: f32 = 1.5;
 
 /// The number of a partition. Partitions are numbered from 1 and are never removed.
@@ -58,8 +59,8 @@ impl Directory {
         self.centroids.len() as u32
     }
 
-    /// Returns the size above which a partition is split. It grows with the index, so that comparing a vector with
-    /// all centroids costs no more than reading a few partitions.
+    /// Returns the size above which a partition is split. It grows with the index, so that comparing a vector
+    /// with all centroids costs no more than reading a few partitions.
     pub fn entries_max(&self) -> usize {
         ENTRIES_MAX.max(self.centroids.len() / 4)
     }

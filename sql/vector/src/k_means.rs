@@ -1,7 +1,7 @@
 //! k-means clustering, which chooses the centroids when a partition is split.
 //!
-//! Repeated bisection gives clusters of similar size at little cost. Lloyd's iterations over all centroids then
-//! correct the cuts that bisection has made through natural clusters. The result is deterministic.
+//! Repeated bisection gives clusters of similar size at little cost. Lloyd's iterations over all centroids
+//! then correct the cuts that bisection has made through natural clusters. The result is deterministic.
 
 use rutile_expr::vector::kernel::squared_distance;
 
@@ -10,7 +10,7 @@ const LLOYD_ITERATIONS: usize = 2;
 /// The smaller side of a bisection gets at least one in this many points.
 const IMBALANCE_MAX: usize = 4;
 
-/// Returns at most `count` centroids, each of which is the nearest one of some points.
+/// Returns at most `count` centroids, each of which is the nearest centroid of some points.
 pub fn centroids(points: &[Vec<f32>], count: usize) -> Vec<Vec<f32>> {
     let points: Vec<&[f32]> = points.iter().map(Vec::as_slice).collect();
     let mut centroids = Vec::with_capacity(count);

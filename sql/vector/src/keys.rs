@@ -73,7 +73,8 @@ impl Keys {
         }
     }
 
-    /// Returns the range of a partition's entries. That of the unassigned entries includes all other locators.
+    /// Returns the range of a partition's entries. The range of the unassigned entries includes all other
+    /// locators.
     pub(super) fn entries(&self, partition: PartitionId) -> KeyRange {
         KeyRange::prefix(&self.entry(partition, &[]))
     }
@@ -197,7 +198,8 @@ mod tests {
 
     use super::*;
 
-    /// Decodes random records, for `VECTOR_FUZZ_SECONDS` if that is set. An entry must decode to its own handle.
+    /// Decodes random records, for `VECTOR_FUZZ_SECONDS` if that is set. An entry must decode to its own
+    /// handle.
     #[test]
     fn fuzz() {
         let seconds = std::env::var("VECTOR_FUZZ_SECONDS").map_or(0, |text| text.parse().expect("a number"));

@@ -1,5 +1,5 @@
-//! Vector indexes: approximate nearest-neighbor search over partitions of nearby vectors, after SPFresh (Xu et al.,
-//! SOSP 2023) and CockroachDB's C-SPANN.
+//! Vector indexes: approximate nearest-neighbor search over partitions of nearby vectors, after SPFresh (Xu
+//! et al., SOSP 2023) and CockroachDB's C-SPANN.
 //!
 //! - `keys`: the stored layout. `directory`: the centroids. `k_means`: clustering.
 //! - `shared`: a server's cached directories and its maintenance backlog. `scheduler`: starts the maintenance.
@@ -13,11 +13,12 @@
 //! 2. Every partition that a locator names is in the directory.
 //! 3. If there are both partitions and unassigned entries, there is a *marker*, which makes searches read those too.
 //!
-//! The first holds because a transaction changes an entry only together with its locator, which it has locked and
-//! read. The second holds because partitions are never removed. Which partition holds an entry affects only recall.
+//! The first holds because a transaction changes an entry only together with its locator, which it has locked
+//! and read. The second holds because partitions are never removed. Which partition holds an entry affects
+//! only recall.
 //!
-//! Backfill, bulk load and table rebuilds write unassigned entries without a marker. They finish before the index is
-//! public, and so before it can have partitions.
+//! Backfill, bulk load and table rebuilds write unassigned entries without a marker. They finish before the
+//! index is public, and so before it can have partitions.
 
 mod check;
 mod directory;

@@ -4,8 +4,8 @@
 //! 2. Delete the markers that the partition had when the visit began.
 //! 3. If too many entries remain, split it: add centroids to the directory. The next visit moves the entries.
 //!
-//! Every transaction preserves the invariants of the index, so a visit may stop anywhere, and any number of servers
-//! may visit a partition at once. No transaction waits for a lock, so none is part of a deadlock.
+//! Every transaction preserves the invariants of the index, so a visit may stop anywhere, and any number of
+//! servers may visit a partition at once. No transaction waits for a lock, so none is part of a deadlock.
 
 use std::sync::Arc;
 
@@ -29,12 +29,12 @@ const SAMPLE_POINTS_MAX: usize = 32_768;
 const POINTS_PER_CENTROID_MIN: usize = 16;
 /// The size of new partitions, in percent of the maximum.
 const FILL_PERCENT: usize = 62;
-/// A partition is marked if it is split into more parts than this, because its new centroid is then far from many of
-/// the entries that have yet to leave it.
+/// A partition is marked if it is split into more parts than this, because its new centroid is then far from
+/// many of the entries that have yet to leave it.
 const UNMARKED_PARTS_MAX: usize = 3;
-/// Number of partitions around a split one that may have entries for the new centroids.
+/// Number of partitions around a split partition that may have entries for the new centroids.
 const DISTURBED_NEIGHBORS: usize = 8;
-/// The number of changes that a split counts for in each of those.
+/// The number of changes that a split counts for in each of these neighboring partitions.
 const DISTURBANCE_CHANGES: usize = 8;
 
 /// An entry, as a visit has read it, and the partition in which it belongs.
@@ -44,8 +44,8 @@ struct Move {
     to: PartitionId,
 }
 
-/// Visits a partition, and adds the partitions that need a visit as a result to `changes`. Returns false if another
-/// visit would be futile for now, because entries are locked or indistinguishable.
+/// Visits a partition, and adds the partitions that need a visit as a result to `changes`. Returns false if
+/// another visit would be futile for now, because entries are locked or indistinguishable.
 pub(super) async fn visit(
     index: &VectorIndex,
     partition: PartitionId,

@@ -17,15 +17,16 @@ use super::directory::{Directory, PartitionId, Ranked};
 
 /// The effort for which the following numbers hold. The numbers of partitions are proportional to the effort.
 const DEFAULT_EFFORT: f32 = 20.0;
-/// A search starts with the partitions whose centroids' squared distances are within this multiple of the least.
+/// A search starts with the partitions whose centroids' squared distances are within this multiple of the
+/// least.
 const FIRST_RADIUS: f32 = 1.5;
-/// The least and the greatest number of partitions that a search starts with. After a split, some entries remain in
-/// neighboring partitions for a while.
+/// The least and the greatest number of partitions that a search starts with. After a split, some entries
+/// remain in neighboring partitions for a while.
 const FIRST_PARTITIONS: (usize, usize) = (4, 50);
-/// A partition is skipped if its plane is farther from the query than this fraction of the results' radius. At 1, no
-/// result is lost.
+/// A partition is skipped if its plane is farther from the query than this fraction of the results' radius.
+/// At 1, no result is lost.
 const PLANE_FRACTION: f32 = 0.6;
-/// A search considers this many times as many partitions as there are up to the last one with a result.
+/// A search considers this many times as many partitions as there are up to the last partition with a result.
 const REACH_FACTOR: usize = 3;
 /// The least and the greatest number of partitions that a search considers, unless it is widened.
 const REACH_PARTITIONS: (usize, usize) = (13, 80);
@@ -51,7 +52,7 @@ pub struct Probes {
 }
 
 impl Probes {
-    /// Chooses the `marked` partitions and the nearest ones.
+    /// Chooses the `marked` partitions and the nearest partitions.
     pub(super) fn new(
         directory: Arc<Directory>,
         marked: &BTreeSet<PartitionId>,
@@ -75,8 +76,9 @@ impl Probes {
         self.remaining.is_empty()
     }
 
-    /// Chooses the partitions that are likely to have entries within `radius` of the query, and returns whether there
-    /// are any. `rank_max` is the highest rank of the partitions in which such entries were found.
+    /// Chooses the partitions that are likely to have entries within `radius` of the query, and returns
+    /// whether there are any. `rank_max` is the highest rank of the partitions in which such entries were
+    /// found.
     pub fn extend(&mut self, radius: f32, rank_max: usize) -> bool {
         let reach = self.clamp(REACH_FACTOR * (rank_max + 1), REACH_PARTITIONS);
         let end = self.remaining.partition_point(|probe| probe.rank < reach);

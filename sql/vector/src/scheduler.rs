@@ -71,8 +71,8 @@ impl VectorIndexes {
         }
     }
 
-    /// Forgets the dropped indexes, and locks and returns those that need maintenance. Unless the schema has changed, it
-    /// examines only the marked ones.
+    /// Forgets the dropped indexes, and locks and returns the indexes that need maintenance. Unless the
+    /// schema has changed, it examines only the marked indexes.
     fn take_due(&self, schema: &InfoSchema) -> Vec<(Arc<VectorIndex>, OwnedMutexGuard<()>)> {
         let mut indexes = self.indexes.lock();
         let mut candidates = std::mem::take(&mut *self.marked.lock());
@@ -103,8 +103,8 @@ impl VectorIndexes {
         due
     }
 
-    /// Clusters the unassigned entries of a table's public vector indexes, and waits for that. Whatever remains after
-    /// a failure or cancellation is left to background maintenance.
+    /// Clusters the unassigned entries of a table's public vector indexes, and waits until the clustering
+    /// ends. Whatever remains after a failure or cancellation is left to background maintenance.
     pub fn cluster<'a>(
         &'a self,
         table: &'a TableInfo,
@@ -131,7 +131,8 @@ impl VectorIndexes {
     }
 }
 
-/// Visits partitions until none is due. The changes of transactions that end meanwhile wait for the next call.
+/// Visits partitions until none is due. The changes of transactions that end meanwhile wait for the next
+/// call.
 async fn work_off_backlog(index: &VectorIndex, client: &Client) {
     loop {
         let started_at = Instant::now();

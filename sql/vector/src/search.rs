@@ -17,7 +17,8 @@ use super::keys::decode_entry;
 use super::probes::{Probe, Probes};
 use super::shared::{Layout, VectorIndex};
 
-/// Number of entries in the first request for a partition. A store caches the keys of scans up to this length.
+/// Number of entries in the first request for a partition. A store caches the keys of scans up to this
+/// length.
 const FIRST_PAGE_ENTRIES: usize = 512;
 /// Maximum number of partitions that are read at the same time.
 const CONCURRENT_PARTITIONS_MAX: usize = 16;
@@ -78,7 +79,8 @@ impl Search {
         })
     }
 
-    /// Reads the partitions that have been chosen since the last call. Passes the candidates of each page to `accept`.
+    /// Reads the partitions that have been chosen since the last call. Passes the candidates of each page to
+    /// `accept`.
     ///
     /// # Errors
     ///
@@ -117,7 +119,7 @@ impl Search {
 
     /// Returns the candidates in a page of entries. Their keys share one allocation.
     fn candidates(&self, probe: Probe, page: &[KvPair]) -> Result<Vec<Candidate>> {
-        // An entry's key is longer than that of its row.
+        // An entry's key is longer than the key of its row.
         let mut keys = BytesMut::with_capacity(page.iter().map(|pair| pair.key.len()).sum());
         let mut candidates = Vec::with_capacity(page.len());
         for pair in page {

@@ -1,5 +1,6 @@
-//! The state that the sessions of one SQL server share for each vector index: its cached directory, and the backlog
-//! of partitions to maintain. Losing it costs only speed and recall, until writes or searches fill the backlog again.
+//! The state that the sessions of one SQL server share for each vector index: its cached directory, and the
+//! backlog of partitions to maintain. Losing it costs only speed and recall, until writes or searches fill
+//! the backlog again.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -152,7 +153,8 @@ impl VectorIndex {
         Ok(self.layout(&view).await?.directory)
     }
 
-    /// Records that a transaction has put an entry into a partition. The change counts once `txn` has been dropped.
+    /// Records that a transaction has put an entry into a partition. The change counts once `txn` has been
+    /// dropped.
     pub fn record_write(&self, txn: Weak<OnceCell<Transaction>>, partition: PartitionId) {
         let mut backlog = self.backlog.lock();
         let (_, changes) =

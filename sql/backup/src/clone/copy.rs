@@ -1,7 +1,8 @@
-//! Copies the data of a clone. The stores export uncompressed blocks, whose keys get the new table ID and stay sorted.
+//! Copies the data of a clone. The stores export uncompressed blocks, whose keys get the new table ID and
+//! stay sorted.
 //!
-//! Large blocks are ingested as SST files at one timestamp, and small ones are written by transactions of the job's owner.
-//! Both can be repeated, so the progress records only the ingested ranges.
+//! Large blocks are ingested as SST files at one timestamp, and small blocks are written by transactions of
+//! the job's owner. Both can be repeated, so the progress records only the ingested ranges.
 
 use std::collections::HashMap;
 
@@ -75,7 +76,8 @@ pub(super) struct DataCopier<'a> {
 }
 
 impl DataCopier<'_> {
-    /// Copies what earlier attempts have left, and commits `writes` too. Returns the rows that it has copied, by new table.
+    /// Copies what earlier attempts have left, and commits `writes` too. Returns the rows that it has copied,
+    /// by new table.
     pub async fn run(
         &self,
         target: &RestoreTarget,
@@ -135,8 +137,8 @@ impl DataCopier<'_> {
         Ok(rows)
     }
 
-    /// Checks the free space, and gives the copy the region boundaries of the source. Returns the parts that remain, in
-    /// descending order.
+    /// Checks the free space, and gives the copy the region boundaries of the source. Returns the parts that
+    /// remain, in descending order.
     async fn prepare(&self, target: &RestoreTarget, is_first_attempt: bool) -> Result<Vec<Part>> {
         let mut spans = Vec::new();
         for table in &target.tables {
@@ -229,7 +231,8 @@ impl DataCopier<'_> {
         Ok(bytes)
     }
 
-    /// Returns the free space of each store that takes new data. One that has not reported yet counts as unlimited.
+    /// Returns the free space of each store that takes new data. A store that has not reported yet counts as
+    /// unlimited.
     async fn available_bytes(&self) -> Result<Vec<u64>> {
         let pd = self.ctx.client.pd();
         let mut available = Vec::new();
@@ -272,7 +275,8 @@ impl DataCopier<'_> {
         Ok(Step::Ingested { block, pairs: count })
     }
 
-    /// Commits pairs, unless the job has another owner or has ended, in which case they could overwrite rows in use.
+    /// Commits pairs, unless the job has another owner or has ended, in which case they could overwrite rows
+    /// in use.
     async fn commit(&self, pairs: Vec<KvPair>) -> Result<()> {
         let txn = self.ctx.client.begin(TxnOptions::default()).await?;
         self.ownership.fence(&txn).await?;

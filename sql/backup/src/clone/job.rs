@@ -1,7 +1,7 @@
-//! Runs the job of a clone on its owner, and resumes those whose owner has died.
+//! Runs the job of a clone on its owner, and resumes the clones whose owner has died.
 //!
-//! Every catalog change of the job checks that its record is unfinished and names this server. The job therefore ends
-//! once: it either publishes the copy, or is rolled back, after which its data is destroyed.
+//! Every catalog change of the job checks that its record is unfinished and names this server. The job
+//! therefore ends once: it either publishes the copy, or is rolled back, after which its data is destroyed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -48,7 +48,8 @@ pub(super) struct CloneRunner {
     host: JobHost,
     job: DdlJob,
     work: Arc<CloneWork>,
-    /// The session that has submitted the job, if it is on this server, because it holds some of the job's locks.
+    /// The session that has submitted the job, if it is on this server, because it holds some of the job's
+    /// locks.
     lock_owner: Arc<LockOwner>,
     ownership: JobOwnership,
     progress: Arc<ProgressTracker>,
@@ -222,7 +223,8 @@ impl CloneRunner {
         Ok((plan, rows))
     }
 
-    /// Removes the foreign keys to other tables that no longer hold, and warns of the others. `set` gets their parents' locks.
+    /// Removes the foreign keys to other tables that no longer hold, and warns of the remaining keys. `set`
+    /// gets their parents' locks.
     async fn check_parents(&self, plan: &mut ClonePlan, set: &LockSet, ctx: &StatementContext) -> Result<()> {
         let catalog = &self.host.catalog;
         let CloneName { database, table: name } = self.target();
@@ -251,8 +253,9 @@ impl CloneRunner {
         self.host.statistics.counts(table.id).map_or(0, |counts| counts.rows.max(0) as u64)
     }
 
-    /// Makes the new tables continue the AUTO_INCREMENT values and row IDs of the old ones, and returns the writes for that.
-    /// A counter that is still in use gives its exact value, and any other its stored bound.
+    /// Makes the new tables continue the AUTO_INCREMENT values and row IDs of the old tables, and returns the
+    /// necessary writes. A counter that is still in use gives its exact value, and any other counter gives
+    /// its stored bound.
     async fn copy_counters(&self, plan: &mut ClonePlan, source: &Snapshot) -> Result<Vec<KvPair>> {
         let catalog = &self.host.catalog;
         let mut keys = Vec::new();
@@ -322,7 +325,8 @@ impl CloneRunner {
         Ok(())
     }
 
-    /// Gives the new tables their row counts and the last analyses of the old ones. Any other table is analyzed as usual.
+    /// Gives the new tables their row counts and the last analyses of the old tables. Any other table is
+    /// analyzed as usual.
     async fn copy_statistics(&self, plan: &ClonePlan, rows: &HashMap<TableId, u64>) {
         let statistics = &self.host.statistics;
         let client = self.host.catalog.client();
@@ -356,7 +360,8 @@ impl CloneRunner {
         }
     }
 
-    /// Stops the runner if the job has ended or has another owner. Its client then learns the outcome from the record.
+    /// Stops the runner if the job has ended or has another owner. Its client then learns the outcome from
+    /// the record.
     fn check_owned(&self, record: Option<&DdlJob>) -> Result<()> {
         if record.is_some_and(|record| record.server == self.job.server && !record.state.is_finished()) {
             return Ok(());
@@ -411,7 +416,7 @@ impl CloneRunner {
 /// Resumes the clones whose owner has died, until the future is dropped.
 pub fn resume_abandoned(host: JobHost) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        // A schema version without unfinished clones. Submitting one changes the version.
+        // A schema version without unfinished clones. Submitting a clone changes the version.
         let mut idle_version = None;
         loop {
             sleep(RETRY_INTERVAL).await;
@@ -428,7 +433,7 @@ pub fn resume_abandoned(host: JobHost) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Takes over abandoned clones. Returns whether there are any unfinished ones.
+/// Takes over abandoned clones. Returns whether any clone is unfinished.
 async fn adopt_abandoned(host: &JobHost) -> Result<bool> {
     let catalog = &host.catalog;
     let client = host.catalog.client();

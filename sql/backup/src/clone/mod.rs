@@ -1,8 +1,10 @@
-//! CREATE DATABASE … CLONE and CREATE TABLE … CLONE: a restore from a snapshot of the cluster instead of a backup.
+//! CREATE DATABASE … CLONE and CREATE TABLE … CLONE: a restore from a snapshot of the cluster instead of a
+//! backup.
 //!
-//! A clone is a DDL job. Its first catalog change allocates the new table IDs and registers them as garbage, and its last
-//! one publishes all objects. In between, `copy` moves the data under the new IDs. The job record holds only the source,
-//! the timestamps and the IDs, from which any server derives the same [`ClonePlan`] and resumes the `job`.
+//! A clone is a DDL job. Its first catalog change allocates the new table IDs and registers them as garbage,
+//! and its last change publishes all objects. In between, `copy` moves the data under the new IDs. The job
+//! record holds only the source, the timestamps and the IDs, from which any server derives the same
+//! [`ClonePlan`] and resumes the `job`.
 
 mod copy;
 mod job;
@@ -128,8 +130,8 @@ pub struct CloneRequest<'a> {
     pub is_past: bool,
 }
 
-/// Submits the job of a clone and waits for it to end. The job continues if the client disconnects, and is rolled back
-/// by KILL.
+/// Submits the job of a clone and waits for it to end. The job continues if the client disconnects, and is
+/// rolled back by KILL.
 ///
 /// # Errors
 ///

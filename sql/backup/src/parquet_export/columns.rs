@@ -1,7 +1,8 @@
 //! Converts columns from their representation in batches to the Arrow types that are written to Parquet.
 //!
 //! A type becomes text if Parquet or its common readers cannot hold all its values. Only dates can lose
-//! anything: one that is not in the calendar, such as `0000-00-00`, becomes NULL unless dates are written as text.
+//! anything: a date that is not in the calendar, such as `0000-00-00`, becomes NULL unless dates are written
+//! as text.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use rutile_error::Result;
 use rutile_types::array::DatumReader;
 use rutile_types::{Datum, FieldType, MysqlType, Time, format};
 
-/// Maximum precision of the decimals of DuckDB and Spark. DuckDB reads wider ones as `DOUBLE`.
+/// Maximum precision of the decimals of DuckDB and Spark. DuckDB reads wider decimals as `DOUBLE`.
 const DECIMAL_PRECISION_MAX: u32 = 38;
 const DAY_MICROS: i64 = 86_400_000_000;
 
@@ -41,7 +42,8 @@ pub(super) fn output_type(ty: &FieldType, dates_as_text: bool) -> DataType {
     }
 }
 
-/// Converts the values of a column to its [`output_type`]. Fails if an integer is outside the range of its type.
+/// Converts the values of a column to its [`output_type`]. Fails if an integer is outside the range of its
+/// type.
 pub(super) fn convert(array: &ArrayRef, ty: &FieldType, output: &DataType) -> Result<ArrayRef> {
     let reader = DatumReader::new(array.as_ref(), ty);
     let datums = (0..array.len()).map(|row| Some(reader.get(row)).filter(|datum| !datum.is_null()));
@@ -71,8 +73,8 @@ pub(super) fn convert(array: &ArrayRef, ty: &FieldType, output: &DataType) -> Re
     Ok(converted)
 }
 
-/// Converts packed times to microseconds since 1970 in the proleptic Gregorian calendar, or to `None` if it has no
-/// such date.
+/// Converts packed times to microseconds since 1970 in the proleptic Gregorian calendar, or to `None` if it
+/// has no such date.
 fn unix_micros(array: &ArrayRef) -> Vec<Option<i64>> {
     let unpack = |packed: Option<u64>| -> Option<i64> {
         let time = Time(packed?);

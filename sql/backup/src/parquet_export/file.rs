@@ -26,7 +26,7 @@ const BATCH_ROWS_MAX: usize = 1024;
 const BATCH_GROWTH_BYTES_MAX: usize = 4 << 20;
 /// Size of the widest value of a fixed size, which a NULL takes too.
 const FIXED_VALUE_BYTES_MAX: usize = 32;
-/// Size at which a data page is compressed. Each column buffers one.
+/// Size at which a data page is compressed. Each column buffers one page.
 const PAGE_BYTES: usize = 256 << 10;
 /// Size at which a column stops using a dictionary.
 const DICTIONARY_BYTES: usize = 64 << 10;
@@ -104,8 +104,8 @@ impl ParquetFile {
     }
 }
 
-/// Returns how many rows to decode together. NULLs, the defaults of added columns, and the members of an ENUM or SET take
-/// much more space decoded than stored.
+/// Returns how many rows to decode together. NULLs, the defaults of added columns, and the members of an ENUM
+/// or SET take much more space decoded than stored.
 fn rows_per_batch(columns: &[ScanColumn]) -> usize {
     let mut growth_bytes = 0;
     for column in columns {

@@ -6,9 +6,9 @@
 //! rutile-export.json                 the manifest
 //! ```
 //!
-//! The definitions and all rows are read at one timestamp, so an export takes no locks. The manifest is written only
-//! after all files are durable and the GC safe point is known not to have passed that timestamp: a location with a
-//! manifest holds a complete snapshot.
+//! The definitions and all rows are read at one timestamp, so an export takes no locks. The manifest is
+//! written only after all files are durable and the GC safe point is known not to have passed that timestamp:
+//! a location with a manifest holds a complete snapshot.
 
 mod columns;
 mod file;
@@ -41,7 +41,8 @@ use crate::scope::BackupScope;
 const MANIFEST: &str = "rutile-export.json";
 const MANIFEST_FORMAT: u32 = 1;
 const MARKER_PREFIX: &str = "rutile-export.incomplete";
-/// TTL of the service safe point. An export cannot be resumed, so it only has to outlast a few failed renewals.
+/// TTL of the service safe point. An export cannot be resumed, so it only has to outlast a few failed
+/// renewals.
 const HOLD_TTL_S: u64 = 300;
 /// Length at which a directory name is cut. File systems allow 255 bytes.
 const NAME_BYTES_MAX: usize = 200;
@@ -52,8 +53,8 @@ const PAGE_COPIES: usize = 3;
 ///
 /// # Errors
 ///
-/// Fails if a named object does not exist at that time, the location is unusable or not empty, the versions have been
-/// garbage collected, or the statement is cancelled.
+/// Fails if a named object does not exist at that time, the location is unusable or not empty, the versions
+/// have been garbage collected, or the statement is cancelled.
 pub fn export_parquet<'a>(
     statement: &'a Backup,
     as_of: Option<Timestamp>,
@@ -325,7 +326,8 @@ impl Export<'_> {
                 .await?;
                 self.progress.advance(rows, bytes as u64).await;
             }
-            // A table's first file is written even without rows, so that readers find the columns of an empty table.
+            // A table's first file is written even without rows, so that readers find the columns of an empty
+            // table.
             if file.rows > 0 || (part.number == 0 && file_number == 0) {
                 let rows = file.rows;
                 let invalid_dates = std::mem::take(&mut file.invalid_dates);
@@ -379,8 +381,8 @@ impl TableEntry<'_> {
     }
 }
 
-/// Waits for the next millisecond of the timestamps, and returns its first one. That follows all earlier commits, and
-/// is exactly what `AS OF TIMESTAMP` makes of the export's reported time.
+/// Waits for the next millisecond of the timestamps, and returns the first timestamp in it. This timestamp
+/// follows all earlier commits, and is exactly what `AS OF TIMESTAMP` makes of the export's reported time.
 async fn next_millisecond(client: &Client) -> Result<Timestamp> {
     let start_ms = client.timestamp().await?.physical_ms();
     loop {
@@ -392,8 +394,9 @@ async fn next_millisecond(client: &Client) -> Result<Timestamp> {
     }
 }
 
-/// Returns the directory of a database or table. Like MySQL, it writes special characters as `@` and their UTF-16 code,
-/// so the result is safe in paths, URLs and glob patterns. The `id` keeps a name that has to be cut distinct.
+/// Returns the directory of a database or table. Like MySQL, it writes special characters as `@` and their
+/// UTF-16 code, so the result is safe in paths, URLs and glob patterns. The `id` keeps a name that has to be
+/// cut distinct.
 fn directory_name(name: &str, id: i64) -> String {
     let mut directory = String::new();
     for c in name.chars() {

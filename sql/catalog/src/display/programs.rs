@@ -48,8 +48,8 @@ pub fn create(program: &StoredProgram, table: &str, quoting: SqlMode, system_zon
 
 /// Returns the body of a program, in a form that is safe to run on any server.
 ///
-/// Release 0.5.0 could store comments that other servers run, and the contents of a comment as further statements. A body
-/// that is not one valid statement is shown as a string, in a program that fails.
+/// Release 0.5.0 could store comments that other servers run, and the contents of a comment as further
+/// statements. A body that is not one valid statement is shown as a string, in a program that fails.
 pub fn body(program: &StoredProgram) -> String {
     if program.parse().is_ok() {
         return consumed(&program.body, program);
@@ -61,7 +61,8 @@ pub fn body(program: &StoredProgram) -> String {
     )
 }
 
-/// Returns the parameters of a routine as they were written, unless release 0.5.0 has stored more than those.
+/// Returns the parameters of a routine as they were written, unless release 0.5.0 has stored other text along
+/// with them.
 fn parameters(program: &StoredProgram, routine: &RoutineInfo) -> String {
     let text = consumed(&routine.parameter_text, program);
     let probe = format!("CREATE PROCEDURE p({text}) DO 1");
@@ -92,8 +93,9 @@ fn consumed(text: &str, program: &StoredProgram) -> String {
     indentation + &editor.statement_string()
 }
 
-/// Returns whether the body of a trigger or event must start on a new line. `mysqldump` puts it into a version comment, and
-/// the client misses the end of another comment on that line. It could then find a delimiter or a command within a string.
+/// Returns whether the body of a trigger or event must start on a new line. `mysqldump` puts it into a
+/// version comment, and the client misses the end of another comment on that line. It could then find a
+/// delimiter or a command within a string.
 fn needs_own_line(body: &str) -> bool {
     body.lines().next().is_some_and(|line| line.contains("/*"))
         && (body.contains(";;") || body.contains('\\'))

@@ -67,7 +67,8 @@ fn index_comment(table: &TableInfo, index: &IndexInfo) -> Option<String> {
 }
 
 /// Returns the CREATE VIEW statement of a view. If the view is in the `current` database, names in that
-/// database are unqualified. Standard SQL has no ALGORITHM, DEFINER and SQL SECURITY, so `is_ansi` omits them.
+/// database are unqualified. Standard SQL has no ALGORITHM, DEFINER and SQL SECURITY, so `is_ansi` omits
+/// them.
 ///
 /// # Errors
 ///

@@ -148,8 +148,8 @@ fn list(values: &[PartitionValue]) -> String {
     values.iter().map(value).collect::<Vec<_>>().join(",")
 }
 
-/// Formats the options of a partition. A subpartition inherits those of its `parent`. `tablespace` is shown if
-/// neither names one.
+/// Formats the options of a partition. A subpartition inherits the options of its `parent`. `tablespace` is
+/// shown if neither names a tablespace.
 fn options(
     info: &PartitionInfo,
     parent: Option<&PartitionInfo>,

@@ -118,8 +118,8 @@ impl Meta<'_> {
         Ok(self.txn.put(id_key(SUBTASKS_PREFIX, &[id.0]), encode(subtasks)?)?)
     }
 
-    /// Deletes all records of these jobs. Most jobs have only one, and deleting a key that does not exist would cost as
-    /// much as any other write.
+    /// Deletes all records of these jobs. Most jobs have only their main record, and deleting a key that does
+    /// not exist would cost as much as any other write.
     pub fn delete_jobs<'b>(&'b self, ids: &'b BTreeSet<JobId>) -> BoxFuture<'b, Result<()>> {
         Box::pin(async move {
             let Some((first, last)) = ids.first().zip(ids.last()) else { return Ok(()) };

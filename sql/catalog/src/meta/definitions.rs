@@ -86,7 +86,7 @@ pub(crate) fn load_charged<'a>(
     })
 }
 
-/// Reads the records of these databases; `None` for a dropped one.
+/// Reads the records of these databases. A dropped database yields `None`.
 pub async fn get_databases(
     snapshot: &Snapshot,
     databases: impl Iterator<Item = DatabaseId>,
@@ -94,7 +94,7 @@ pub async fn get_databases(
     records(snapshot, databases.map(|id| (id, id_key(DATABASE_PREFIX, &[id.0])))).await
 }
 
-/// Reads the records of these tables; `None` for a dropped one.
+/// Reads the records of these tables. A dropped table yields `None`.
 pub async fn get_tables(
     snapshot: &Snapshot,
     tables: Vec<(DatabaseId, TableId)>,
@@ -138,7 +138,7 @@ pub(super) async fn contents(
     Ok((tables, programs))
 }
 
-/// Reads the records of these procedures, functions and events; `None` for a dropped one.
+/// Reads the records of these procedures, functions and events. A dropped program yields `None`.
 pub async fn get_programs(
     snapshot: &Snapshot,
     keys: Vec<ProgramKey>,

@@ -22,14 +22,14 @@ pub struct DroppedTable {
     pub version: i64,
     #[serde(default)]
     pub deletion: Deletion,
-    /// Inclusive intervals that cover the commit timestamps of the retained changes of purged data. They are stored
-    /// before its destruction begins.
+    /// Inclusive intervals that cover the commit timestamps of the retained changes of purged data. They are
+    /// stored before its destruction begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commits: Option<Vec<(u64, u64)>>,
 }
 
-/// The state of a deletion. The record remains until the GC safe point has passed the drop, so that readers of the past
-/// can tell purged data from an empty table.
+/// The state of a deletion. The record remains until the GC safe point has passed the drop, so that readers
+/// of the past can tell purged data from an empty table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Deletion {
     /// The data waits for the GC safe point. It may belong to a table that is still being filled.
@@ -64,7 +64,7 @@ fn dropped_key(dropped: &DroppedTable) -> Vec<u8> {
     id_key(DROPPED_PREFIX, &[dropped.table.0, dropped.index.unwrap_or(0)])
 }
 
-/// Reads the deletion records of those of the physical IDs that have one.
+/// Reads the deletion records of these physical IDs, and skips the IDs that have no record.
 pub async fn get_dropped(snapshot: &Snapshot, ids: &[TableId]) -> Result<Vec<DroppedTable>> {
     let keys: Vec<((), Vec<u8>)> =
         ids.iter().map(|id| ((), dropped_key(&DroppedTable::garbage(*id, None)))).collect();

@@ -1,5 +1,6 @@
 //! The last run of each event. A server may start a run only after it has committed the run's scheduled time
-//! here, so each run starts at most once in the cluster, unless the cluster time is set back by more than a minute.
+//! here, so each run starts at most once in the cluster, unless the cluster time is set back by more than a
+//! minute.
 //!
 //! A record is keyed by the event's creation time, which RENAME TO keeps. No two enabled events have the same
 //! creation time.
@@ -18,15 +19,16 @@ use super::PROGRAM_PREFIX;
 use super::definitions::{for_each_program, program_key};
 
 const PREFIX: &[u8] = b"m/e";
-/// A run that is further ahead of the cluster time than this belongs to a time before the clocks were set back.
+/// A run that is further ahead of the cluster time than this belongs to a time before the clocks were set
+/// back.
 pub const AHEAD_S_MAX: i64 = 60;
 
 fn run_key(event: &StoredProgram) -> Vec<u8> {
     id_key(PREFIX, &[event.created_ms])
 }
 
-/// Claims the run of an event that is scheduled for `time_s`. Returns false if this run or a later one has been
-/// claimed, `time_s` is in the future, or `event` is no longer the stored definition.
+/// Claims the run of an event that is scheduled for `time_s`. Returns false if this run or a later one has
+/// been claimed, `time_s` is in the future, or `event` is no longer the stored definition.
 ///
 /// # Errors
 ///

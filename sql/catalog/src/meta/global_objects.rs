@@ -1,5 +1,5 @@
-//! The records that belong to no database: accounts, plan bindings, resource groups, spatial reference systems
-//! and stored variables.
+//! The records that belong to no database: accounts, plan bindings, resource groups, spatial reference
+//! systems and stored variables.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use super::{
     VARIABLES_KEY, binlog, number,
 };
 
-/// Returns the accounts of `snapshot`. `changed` names all that differ from `cached`, or is empty if they are unknown.
+/// Returns the accounts of `snapshot`. `changed` names all that differ from `cached`, or is empty if they are
+/// unknown.
 pub fn accounts<'a>(
     snapshot: &'a Snapshot,
     cached: &'a Arc<AccountSet>,

@@ -39,11 +39,11 @@
 //! m/x, m/y, m/z             prepared XA transactions; see `prepared`
 //! ```
 //!
-//! Accounts are stored as JSON at `m_account/` user NUL host. [`rutile_proto::reserved`] lists the prefixes of
-//! the other modules.
+//! Accounts are stored as JSON at `m_account/` user NUL host. [`rutile_proto::reserved`] lists the prefixes
+//! of the other modules.
 //!
-//! A function that reads fails if the read does or a record is corrupt. One that writes fails if the transaction
-//! rejects the write.
+//! A function that reads fails if the read fails or a record is corrupt. A function that writes fails if the
+//! transaction rejects the write.
 #![allow(clippy::missing_errors_doc)]
 
 mod backed_up;
@@ -94,7 +94,8 @@ pub const RSA_KEY: &[u8] = b"m/w";
 const DATABASE_PREFIX: &[u8] = b"m/d";
 const TABLE_PREFIX: &[u8] = b"m/t";
 const PROGRAM_PREFIX: &[u8] = b"m/r";
-/// Release 0.4 started some records of tables with one of these markers. A backup that 0.5.0 wrote can contain them.
+/// Release 0.4 started some records of tables with one of these markers. A backup that 0.5.0 wrote can
+/// contain them.
 const OLD_MARKERS: [&[u8]; 2] = [b"triggers:", b"gated:"];
 const DROPPED_PREFIX: &[u8] = b"m/g";
 const SCHEMA_DIFF_PREFIX: &[u8] = b"m/c";

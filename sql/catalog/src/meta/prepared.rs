@@ -1,4 +1,5 @@
-//! The records of prepared XA transactions. They are part of the catalog because schema changes wait for them.
+//! The records of prepared XA transactions. They are part of the catalog because schema changes wait for
+//! them.
 //!
 //! ```text
 //! m/x gtrid_length gtrid bqual  PreparedBranch as JSON
@@ -28,7 +29,7 @@ pub enum BranchState {
     Preparing,
     /// The branch waits for the transaction manager's decision.
     Prepared,
-    /// The decision is to commit, at a timestamp above this one.
+    /// The decision is to commit, at a timestamp above the given timestamp.
     Committing(u64),
     /// The decision is to roll back.
     RollingBack,

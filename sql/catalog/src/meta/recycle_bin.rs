@@ -1,5 +1,5 @@
-//! The records of the [recycle bin](crate::recycle_bin). Definitions are stored apart from the entries, so that listing
-//! the bin does not read them.
+//! The records of the [recycle bin](crate::recycle_bin). Definitions are stored apart from the entries, so
+//! that listing the bin does not read them.
 //!
 //! ```text
 //! m/G id           BinEntry as JSON
@@ -44,7 +44,8 @@ impl Operation {
     }
 }
 
-/// A table, physical partition or database in the recycle bin. The tables of a database have entries of their own.
+/// A table, physical partition or database in the recycle bin. The tables of a database have entries of their
+/// own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BinEntry {
     /// The ID of the table, partition or database.
@@ -90,8 +91,9 @@ impl BinEntry {
     }
 }
 
-/// A definition in the recycle bin. A database has its own, and those of its views and programs. A partition has that of
-/// its table without the partitioning, whose ID identifies the counters.
+/// A definition in the recycle bin. The entry of a database holds the definitions of the database, its views
+/// and its programs. The entry of a partition holds the definition of its table without the partitioning; the
+/// table's ID identifies the counters.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum BinObject {
     Database(DatabaseInfo),
@@ -108,7 +110,7 @@ impl Meta<'_> {
         Ok(self.txn.put(id_key(ENTRY_PREFIX, &[entry.id]), encode(entry)?)?)
     }
 
-    /// Reads those of the entries, given by ID and version, that are still in the bin.
+    /// Reads the entries with these IDs and versions, and skips the entries that have left the bin.
     pub async fn bin_entries(&self, wanted: &[(i64, i64)]) -> Result<Vec<BinEntry>> {
         let keys: Vec<Bytes> = wanted.iter().map(|(id, _)| id_key(ENTRY_PREFIX, &[*id]).into()).collect();
         let values = self.txn.batch_get(keys.clone()).await?;

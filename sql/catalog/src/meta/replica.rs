@@ -48,7 +48,7 @@ impl Progress {
         value.map_or_else(|| Ok(Progress::default()), |value| decode(PROGRESS_KEY, &value))
     }
 
-    /// Returns the job's initial progress if this one is void.
+    /// Returns the job's initial progress if this progress is void.
     fn of(self, job: &ReplicaJob) -> Progress {
         if self.origin >= job.origin {
             return self;
@@ -114,7 +114,8 @@ async fn rewrite(txn: &Transaction, change: impl FnOnce(&mut Progress) -> Result
     Ok(progress)
 }
 
-/// Changes the progress in a transaction of its own. That is pessimistic, so a busy job cannot starve it.
+/// Changes the progress in a transaction of its own. The transaction is pessimistic, so a busy job cannot
+/// starve it.
 async fn transact(
     client: &Client,
     change: impl Fn(&Transaction, &mut Progress) -> Result<()> + Send + Sync,
@@ -168,7 +169,7 @@ async fn settle(client: &Client, progress: Progress) -> Result<Progress> {
     .await
 }
 
-/// The right of one attempt to write.
+/// The permission to write of one attempt to run the replication job.
 #[derive(Debug)]
 pub struct Fence {
     epoch: u64,
@@ -189,7 +190,8 @@ impl Fence {
             Ok(())
         });
         let progress = claimed.await?;
-        // STOP REPLICA changes the job before it ends the epoch, so it is either seen here or ends this one.
+        // STOP REPLICA changes the job before it ends the epoch, so either this read sees the stop, or the
+        // stop ends this epoch.
         let snapshot = client.snapshot(client.timestamp().await?);
         if super::variables(&snapshot).await?.replica.as_ref() != Some(job) {
             return Err(Error::ReplicaNotRunning);
@@ -249,8 +251,8 @@ impl Fence {
         saved.await.map(drop)
     }
 
-    /// Makes a catalog change depend on the epoch. If it is the decisive one of a named statement, it stores
-    /// that name.
+    /// Makes a catalog change depend on the epoch. If this change decides the outcome of a named statement,
+    /// it also stores the statement's name.
     async fn add_to_change(&self, txn: &Transaction, changes: &[CatalogChange]) -> Result<()> {
         let mut is_decisive = false;
         let mut schema_job = None;
@@ -312,7 +314,8 @@ impl ReplicaAccess {
         Err(Error::OptionPreventsStatement { option: format!("--read-only (`{database}` is a replica)") })
     }
 
-    /// Checks that the session may commit these changes of `schema` in `txn`, and fences those of the job.
+    /// Checks that the session may commit these changes of `schema` in `txn`, and fences the changes that the
+    /// replication job makes.
     pub(crate) async fn admit_change(
         &self,
         txn: &Transaction,

@@ -17,8 +17,8 @@ use crate::meta;
 
 /// Number of schema diffs retained. A server that is further behind does a full reload.
 pub const VERSIONS_MAX: i64 = 65_536;
-/// Numbers of tables and of programs that are read together. One record can take many megabytes, and is charged only after it
-/// has been read.
+/// Numbers of tables and of programs that are read together. One record can take many megabytes, and is
+/// charged only after it has been read.
 const BATCH_TABLES: usize = 32;
 const BATCH_PROGRAMS: usize = 8;
 
@@ -101,8 +101,8 @@ impl SchemaDiff {
         self.binlog = later.binlog.or(self.binlog);
     }
 
-    /// Adds the tables and programs that the diff only implies: those that `snapshot` has in the databases which have
-    /// been dropped on the way to `later`.
+    /// Adds the tables and programs that the diff only implies: the contents, in `snapshot`, of the databases
+    /// that were dropped between `snapshot` and `later`.
     pub(crate) async fn add_dropped_contents(
         &mut self,
         snapshot: &Snapshot,
@@ -118,8 +118,8 @@ impl SchemaDiff {
         Ok(())
     }
 
-    /// Returns the changes that give the diff's records the values that they have in `snapshot`, except for accounts,
-    /// bindings and resource groups. Adds the memory of the definitions to `reservation`.
+    /// Returns the changes that give the diff's records the values that they have in `snapshot`, except for
+    /// accounts, bindings and resource groups. Adds the memory of the definitions to `reservation`.
     pub(crate) async fn read_changes(
         &self,
         snapshot: &Snapshot,
@@ -172,8 +172,8 @@ impl SchemaDiff {
     }
 }
 
-/// Returns the merged diffs of the versions after `older` up to `newer`, or `None` if `snapshot` does not have all of
-/// them or `older` is the empty catalog.
+/// Returns the merged diffs of the versions after `older` up to `newer`, or `None` if `snapshot` does not
+/// have all of them or `older` is the empty catalog.
 ///
 /// # Errors
 ///

@@ -1,8 +1,9 @@
 //! The catalog's part in starting a new timeline after a recovery from the loss of a majority.
 //!
-//! Regions lose their last writes independently, so a counter can be behind the keys that it has numbered. A new table
-//! would then get the rows of a lost one, and a new row would overwrite an existing one. These counters therefore skip
-//! ahead. AUTO_INCREMENT counters do not, because small types have no room, and a repeated value fails visibly.
+//! Regions lose their last writes independently, so a counter can be behind the keys that it has numbered. A
+//! new table would then get the rows of a lost table, and a new row would overwrite an existing row. These
+//! counters therefore skip ahead. AUTO_INCREMENT counters do not, because small types have no room, and a
+//! repeated value fails visibly.
 
 use bytes::Bytes;
 use rutile_client::{Client, Snapshot, TxnOptions};

@@ -1,5 +1,5 @@
-//! The progress of each table's latest row expiry job. A record is only a hint: if a write is lost or late, rows are
-//! scanned again.
+//! The progress of each table's latest row expiry job. A record is only a hint: if a write is lost or late,
+//! rows are scanned again.
 
 use std::collections::BTreeMap;
 

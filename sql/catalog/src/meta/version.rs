@@ -8,8 +8,8 @@ use rutile_error::Result;
 use super::schema_diff::{SchemaDiff, VERSIONS_MAX};
 use super::{LAST_ID_KEY, Meta, SCHEMA_DIFF_PREFIX, VERSION_KEY, number, old_cluster};
 
-/// Follows the number in the record of the schema version. Releases before 0.5.0 expect a plain number, so they cannot
-/// start, and their error message quotes this text.
+/// Follows the number in the record of the schema version. Releases before 0.5.0 expect a plain number, so
+/// they cannot start, and their error message quotes this text.
 const VERSION_SUFFIX: &str = " (needs Rutile 0.5 or later)";
 
 /// Decodes the record of the schema version. A new cluster has no record, and the version 0.

@@ -3,7 +3,8 @@
 //!
 //! The commit timestamp must lie within this server's schema lease. If the lease expired during the
 //! transaction, other servers may have changed the schema without waiting. The commit then waits for a new
-//! lease and fails if any table it used has changed, or if the server has lost its metadata locks and named locks.
+//! lease and fails if any table it used has changed, or if the server has lost its metadata locks and named
+//! locks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,8 +34,8 @@ pub struct SchemaGate {
 }
 
 impl SchemaGate {
-    /// Creates a validator. `expirations` is the lease expiration count from before the transaction first used the
-    /// schema.
+    /// Creates a validator. `expirations` is the lease expiration count from before the transaction first
+    /// used the schema.
     pub fn new(
         catalog: &Arc<Catalog>,
         expirations: u64,
@@ -83,7 +84,7 @@ impl SchemaGate {
         self.generation.is_some_and(|generation| generation != lease.generation)
     }
 
-    /// Returns whether `lease` is the one that the transaction has relied on all along.
+    /// Returns whether the transaction has relied on `lease` all along, without an expiration in between.
     fn is_unbroken(&self, lease: &SchemaLease) -> bool {
         lease.expirations == self.expirations.load(Ordering::Relaxed) && !self.has_lost_locks(lease)
     }

@@ -1,8 +1,8 @@
 //! Limits on the memory of definitions, which every SQL server holds in full.
 //!
-//! Only a change that makes the catalog or a database larger is refused. Dropping therefore always works, and so does
-//! loading a catalog that is over a limit. A schema job [reserves](rutile_schema::model::TableChange::reserved_bytes) its room in its
-//! first step.
+//! Only a change that makes the catalog or a database larger is refused. Dropping therefore always works, and
+//! so does loading a catalog that is over a limit. A schema job
+//! [reserves](rutile_schema::model::TableChange::reserved_bytes) its room in its first step.
 
 use rutile_error::{Error, Result};
 use rutile_proto::release::Release;
@@ -62,8 +62,9 @@ impl Catalog {
         *self.definition_limits.lock() = limits;
     }
 
-    /// Returns the limits in effect. By default, all definitions may take a quarter of the smallest `memory-limit` among the SQL
-    /// servers, and one database a quarter of the total: cloning or dropping it takes several times its size.
+    /// Returns the limits in effect. By default, all definitions may take a quarter of the smallest
+    /// `memory-limit` among the SQL servers, and one database a quarter of the total: cloning or dropping it
+    /// takes several times its size.
     pub fn definition_limits(&self) -> DefinitionLimits {
         let mut limits = *self.definition_limits.lock();
         if limits.total_bytes == 0 {
@@ -79,14 +80,15 @@ impl Catalog {
         self.peers().memory_limit_bytes_min() / 4
     }
 
-    /// Returns the limits for the current task. The replication job has none, because its source has already made the change.
+    /// Returns the limits for the current task. The replication job has none, because its source has already
+    /// made the change.
     fn enforced_limits(&self) -> Option<DefinitionLimits> {
         let is_applier = matches!(liveness::session_replica_access(), Some(ReplicaAccess::Apply(_)));
         (are_enabled() && !is_applier).then(|| self.definition_limits())
     }
 
-    /// Checks that `bytes` of definitions could be added to a database, which need not exist yet. This lets expensive work fail
-    /// early; the commit checks again.
+    /// Checks that `bytes` of definitions could be added to a database, which need not exist yet. This lets
+    /// expensive work fail early; the commit checks again.
     ///
     /// # Errors
     ///
@@ -142,7 +144,7 @@ impl Catalog {
         if is_drop || continues_change { Ok(()) } else { self.check_retained(limits, new, changes) }
     }
 
-    /// Refuses new definitions while a server [retains](super::retained) too many old ones.
+    /// Refuses new definitions while a server [retains](super::retained) too many old definitions.
     fn check_retained(
         &self,
         limits: DefinitionLimits,

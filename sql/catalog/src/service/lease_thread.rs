@@ -1,8 +1,9 @@
-//! The thread that keeps a server in touch with the others. It has its own connections, so that statements cannot delay it.
+//! The thread that keeps a server in touch with the others. It has its own connections, so that statements
+//! cannot delay it.
 //!
-//! One loop writes the server's [registry](rutile_cluster::membership) entry, and another reads the registry and the catalog, so that a
-//! slow read does not cost the lease. Whoever writes an entry notifies the readers that it concerns. They also poll, in case a
-//! notification is lost.
+//! One loop writes the server's [registry](rutile_cluster::membership) entry, and another reads the registry
+//! and the catalog, so that a slow read does not cost the lease. Whoever writes an entry notifies the readers
+//! that it concerns. They also poll, in case a notification is lost.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +24,8 @@ use crate::meta::{self, prepared};
 
 /// Polling interval of both loops.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Polling interval while a schema change or a lock request waits for transactions, whose end is not notified.
+/// Polling interval while a schema change or a lock request waits for transactions, whose end is not
+/// notified.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time without a successful read after which the lease is no longer renewed.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(15);
@@ -38,7 +40,8 @@ impl PeerRequest for EntryWritten {
 }
 
 impl Catalog {
-    /// Registers the server and starts the thread. From then on, schema changes and locks wait for this server.
+    /// Registers the server and starts the thread. From then on, schema changes and locks wait for this
+    /// server.
     pub(super) async fn start_lease_thread(self: &Arc<Self>) -> Result<()> {
         let catalog = Arc::clone(self);
         self.peers().handle(move |EntryWritten| {
@@ -59,8 +62,9 @@ impl Catalog {
         }
         let writing = async {
             while self.pause(self.metadata_locks.outdated(), self.is_changing()).await {
-                // A server that cannot follow the others lets its lease expire, so that they stop waiting for it.
-                // So does one whose disk hangs, although it could renew the lease through the new leaders.
+                // A server that cannot follow the others lets its lease expire, so that they stop waiting for
+                // it. So does a server whose disk hangs, although it could renew the lease through the new
+                // leaders.
                 if self.metadata_locks.view_age() < VIEW_AGE_MAX
                     && !client.suspects_local_stall()
                     && let Err(error) = catch_panic("lease", self.announce(&client)).await
@@ -92,7 +96,8 @@ impl Catalog {
     /// Writes the registry entry if it has changed or the lease is due for renewal.
     async fn announce(self: &Arc<Self>, client: &Client) -> Result<()> {
         if !self.membership.has_lease() {
-            // A refused server must write no entry, for which the others would wait.
+            // A server whose release is refused must not write an entry, because the other servers would wait
+            // for it.
             upgrade::refresh(client).await?;
         }
         let has_committed = self.has_committed.swap(false, Ordering::Relaxed);
@@ -142,8 +147,9 @@ impl Catalog {
         let sequence = self.metadata_locks.sequence();
         let started = Instant::now();
         let ts = client.timestamp().await?;
-        // A lock is released after its holder's commit, so the changes and branches up to `ts` suffice. A read of the newest
-        // version would also wait for all later changes, of which a busy cluster may always have one in progress.
+        // A lock is released after its holder's commit, so the changes and branches up to `ts` suffice. A
+        // read of the newest version would also wait for all later changes, and a busy cluster may always
+        // have a change in progress.
         let snapshot = client.snapshot(ts);
         let read_prepared = async {
             if self.metadata_locks.has_strong_request() {

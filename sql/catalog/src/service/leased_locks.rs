@@ -49,7 +49,8 @@ pub async fn unfenced<T>(cleanup: impl Future<Output = T>) -> T {
 #[derive(Debug, Default)]
 pub struct LeasedLocks {
     held: Mutex<Option<Held>>,
-    /// The generation in which the running statement has taken its metadata locks, if it may change the catalog.
+    /// The generation in which the running statement has taken its metadata locks, if it may change the
+    /// catalog.
     statement: Mutex<Option<u64>>,
     /// Whether the session has tried to change the catalog since [`LeasedLocks::take_catalog_change`].
     has_changed_catalog: AtomicBool,
@@ -73,7 +74,8 @@ struct Held {
     generation: u64,
 }
 
-/// Counts one lock in a session's [`LeasedLocks`] until it is dropped. A lock that has been lost counts forever.
+/// Counts one lock in a session's [`LeasedLocks`] until it is dropped. A lock that has been lost counts
+/// forever.
 pub struct LeasedLock {
     locks: Arc<LeasedLocks>,
     catalog: Arc<Catalog>,
@@ -87,8 +89,8 @@ impl LeasedLocks {
         LeasedLock { locks: Arc::clone(self), catalog: Arc::clone(catalog) }
     }
 
-    /// Fences a statement, before it requests its locks. Unlike with [`LeasedLocks::add`], only the statement fails if
-    /// they are lost.
+    /// Fences a statement, before it requests its locks. Unlike with [`LeasedLocks::add`], only the statement
+    /// fails if they are lost.
     pub fn fence_statement(self: &Arc<Self>, catalog: &Catalog) -> StatementFence {
         *self.statement.lock() = Some(catalog.membership().lease().generation);
         StatementFence(Arc::clone(self))
@@ -114,7 +116,8 @@ impl LeasedLocks {
         *self.replica_access.lock() = access;
     }
 
-    /// Runs the session's `work`, whose catalog changes fail with `LockLost` once the session has lost a lock.
+    /// Runs the session's `work`, whose catalog changes fail with `LockLost` once the session has lost a
+    /// lock.
     pub fn fence<F: Future>(
         self: &Arc<Self>,
         catalog: &Arc<Catalog>,
@@ -133,7 +136,8 @@ impl LeasedLocks {
         self.generation().is_some_and(|generation| generation != catalog.membership().lease().generation)
     }
 
-    /// Checks that the session still holds its locks. It waits if the server has not reached the cluster lately.
+    /// Checks that the session still holds its locks. It waits if the server has not reached the cluster
+    /// lately.
     ///
     /// # Errors
     ///

@@ -1,8 +1,8 @@
 //! Builds schema snapshots from the stored catalog.
 //!
-//! A [schema diff](crate::meta::schema_diff) only names records, so it leads from either of two versions to the other.
-//! A snapshot is therefore derived from the cached one, whose memory it shares. All definitions are read only at
-//! startup, and when a diff is no longer retained.
+//! A [schema diff](crate::meta::schema_diff) only names records, so it leads from either of two versions to
+//! the other. A snapshot is therefore derived from the cached snapshot, whose memory it shares. All
+//! definitions are read only at startup, and when a diff is no longer retained.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ const INLINE_CHANGES_MAX: usize = 1024;
 /// The party that needs the schema of another time.
 #[derive(Clone, Copy)]
 enum Reader {
-    /// A statement. These load one at a time.
+    /// A statement. Statements load one at a time.
     Client,
     /// A task such as the binary log or a backup, which must not wait behind the clients.
     Server,
@@ -33,7 +33,8 @@ impl Catalog {
     /// Applies the schema diffs since the cached version, or does a full reload.
     pub(super) fn reload<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            // In the other order, a concurrent change could make `cached` newer than the snapshot, which means a full load.
+            // In the other order, a concurrent change could make `cached` newer than the snapshot, which
+            // means a full load.
             let cached = self.snapshot();
             let snapshot = client.snapshot(client.timestamp().await?);
             let version = meta::latest_version(&snapshot).await?;
@@ -85,8 +86,8 @@ impl Catalog {
         })
     }
 
-    /// Returns a schema with exactly the databases, tables and programs of `snapshot`. Its other contents, such as
-    /// the accounts, are unspecified.
+    /// Returns a schema with exactly the databases, tables and programs of `snapshot`. Its other contents,
+    /// such as the accounts, are unspecified.
     ///
     /// # Errors
     ///
@@ -96,8 +97,8 @@ impl Catalog {
         self.derive(&cached, snapshot, Reader::Server, &mut Reservation::unlimited()).await
     }
 
-    /// Like [`Catalog::schema_at`], for a client's statement. The definitions that differ from the current ones are charged to
-    /// `memory` while the schema exists.
+    /// Like [`Catalog::schema_at`], for a client's statement. The definitions that differ from the current
+    /// definitions are charged to `memory` while the schema exists.
     ///
     /// # Errors
     ///
@@ -114,8 +115,9 @@ impl Catalog {
         Ok(schema.with_reservation(reservation))
     }
 
-    /// Returns the schema of `snapshot`, with the current accounts and variables. No table is being changed, because that
-    /// would never end in this schema. The definitions that differ from the current ones are charged to `memory` while it exists.
+    /// Returns the schema of `snapshot`, with the current accounts and variables. No table in the result is
+    /// marked as being changed, because the change would never end in this schema. The definitions that
+    /// differ from the current definitions are charged to `memory` while the schema exists.
     ///
     /// # Errors
     ///

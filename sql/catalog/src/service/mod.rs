@@ -2,8 +2,9 @@
 //!
 //! A schema change is a pure function from the current snapshot to a list of `CatalogChange`s, which are
 //! written in one optimistic transaction together with the next schema version. Every change writes the
-//! version key, so changes are serialized: the later one gets a write conflict, reloads the schema and is
-//! recomputed. The server that commits a change notifies the others, which also poll the version (see `lease_thread`).
+//! version key, so changes are serialized: the later of two changes gets a write conflict, reloads the schema
+//! and is recomputed. The server that commits a change notifies the others, which also poll the version (see
+//! `lease_thread`).
 
 pub mod active_changes;
 pub(crate) mod bootstrap;
@@ -66,8 +67,8 @@ const ATTEMPTS_MIN: u32 = 20;
 const CONFLICT_BACKOFF_MS_MAX: u64 = 8;
 /// Interval between checks for schema changes abandoned by dead servers.
 const RECOVER_MS: u64 = 1_000;
-/// Maximum time that a client waits for the catalog to become current. A read retries as long, which outlasts a
-/// failover.
+/// Maximum time that a client waits for the catalog to become current. A read retries as long, which outlasts
+/// a failover.
 const CURRENT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for recording that a server with jobs stops in order.
 const RECORD_STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -133,7 +134,8 @@ pub struct Catalog {
     /// Serializes schema changes within this server. Changes from other servers are serialized by write
     /// conflicts.
     change_lock: tokio::sync::Mutex<()>,
-    /// Admits one load of a past schema at a time, because its records are charged only after they have been read.
+    /// Admits one load of a past schema at a time, because its records are charged only after they have been
+    /// read.
     past_load_lock: tokio::sync::Mutex<()>,
     stop: CancellationToken,
     /// Cancelled once the server has deregistered or failed to.
@@ -141,9 +143,10 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Loads the catalog, bootstrapping it in a new cluster, and refreshes it until [`Catalog::stop`]. Until then
-    /// it also keeps the client's liveness lease, whose id it saves in `lease_file` for the next process. That file must
-    /// be in a directory that this process has locked. `name_case` is the result of [`meta::name_case::initialize`].
+    /// Loads the catalog, bootstrapping it in a new cluster, and refreshes it until [`Catalog::stop`]. Until
+    /// then it also keeps the client's liveness lease, whose id it saves in `lease_file` for the next
+    /// process. That file must be in a directory that this process has locked. `name_case` is the result of
+    /// [`meta::name_case::initialize`].
     ///
     /// # Errors
     ///
@@ -182,8 +185,8 @@ impl Catalog {
                 stop,
                 deregistered: CancellationToken::new(),
             });
-            // Schema changes wait for a registered server, so most of the loading is done before. The lease takes
-            // effect only after another reload.
+            // Schema changes wait for a registered server, so most of the loading is done before. The lease
+            // takes effect only after another reload.
             catalog.reload(&catalog.client).await?;
             catalog.start_lease_thread().await?;
             catalog.peers().broadcast_registry_change().await;
@@ -213,7 +216,8 @@ impl Catalog {
         self.peers().close();
     }
 
-    /// Sets whether this server takes the AUTO_INCREMENT counters over from a working leader. At most one server should.
+    /// Sets whether this server takes the AUTO_INCREMENT counters over from a working leader. At most one
+    /// server should claim them.
     pub fn claim_counters(&self, is_claimed: bool) {
         self.counters.is_claimed.store(is_claimed, Ordering::Relaxed);
     }
@@ -254,7 +258,7 @@ impl Catalog {
         &self.client
     }
 
-    /// Reloads the schema if the stored version is newer than the cached one.
+    /// Reloads the schema if the stored version is newer than the cached version.
     ///
     /// # Errors
     ///
@@ -274,7 +278,7 @@ impl Catalog {
         self.installed_at.lock().elapsed()
     }
 
-    /// Makes a snapshot current unless a newer one already is.
+    /// Makes a snapshot current unless the current snapshot is newer.
     fn install(&self, schema: InfoSchema) {
         let mut current = self.current.write();
         if schema.version() < current.schema.version() {
@@ -297,8 +301,9 @@ impl Catalog {
         drop(current);
     }
 
-    /// Waits until every live server has loaded this server's catalog version and knows which metadata locks it has
-    /// released. A server that cannot be reached loses its lease, and catches up before it is used again.
+    /// Waits until every live server has loaded this server's catalog version and knows which metadata locks
+    /// it has released. A server that cannot be reached loses its lease, and catches up before it is used
+    /// again.
     pub async fn sync(&self) {
         let synced: BoxFuture<'_, Result<()>> = Box::pin(async {
             if self.peers().others().is_empty() {
@@ -321,8 +326,8 @@ impl Catalog {
         &self.metadata_locks
     }
 
-    /// Passes the stored variables to `observer`, now and before each snapshot that changes them becomes current.
-    /// The observer must neither block nor use the catalog.
+    /// Passes the stored variables to `observer`, now and before each snapshot that changes them becomes
+    /// current. The observer must neither block nor use the catalog.
     ///
     /// # Panics
     ///
@@ -337,8 +342,8 @@ impl Catalog {
     ///
     /// # Errors
     ///
-    /// Returns the error of `change`, or `PartialRevokesExist` if it turns off `partial_revokes` while there are any, or fails
-    /// if the catalog change cannot be committed.
+    /// Returns the error of `change`, or `PartialRevokesExist` if it turns off `partial_revokes` while there
+    /// are any, or fails if the catalog change cannot be committed.
     pub async fn change_variables(
         &self,
         mut change: impl FnMut(&mut StoredVariables) -> Result<()> + Send,
@@ -356,7 +361,8 @@ impl Catalog {
         .await
     }
 
-    /// Returns the latest [`AccountSet::privileges_version`]. Privileges computed from another one must be recomputed.
+    /// Returns the latest [`AccountSet::privileges_version`]. Privileges computed from another version must
+    /// be recomputed.
     pub fn accounts_version(&self) -> i64 {
         self.accounts_version.load(Ordering::Relaxed)
     }
@@ -538,7 +544,8 @@ impl Catalog {
                     }
                     Err(error) => {
                         if is_under_locks && matches!(error, rutile_client::Error::ResultUndetermined(_)) {
-                            // Either the reload succeeds in time, or the server has stopped serving its outdated catalog.
+                            // Either the reload succeeds in time, or the server has stopped serving its
+                            // outdated catalog.
                             let _ =
                                 tokio::time::timeout(RENEWAL_WAIT, Box::pin(self.reload_after_lease())).await;
                         }
@@ -550,8 +557,8 @@ impl Catalog {
         })
     }
 
-    /// Reloads the schema as of a timestamp beyond the current lease, when no commit that was sent before can still take
-    /// effect. The locks of a change whose outcome is unknown must be kept until then.
+    /// Reloads the schema as of a timestamp beyond the current lease, when no commit that was sent before can
+    /// still take effect. The locks of a change whose outcome is unknown must be kept until then.
     async fn reload_after_lease(&self) {
         let until = self.membership.lease().until;
         while !(self.client.timestamp().await.is_ok_and(|now| now > until)
@@ -566,8 +573,8 @@ impl Catalog {
         self.schema_users.begin(self.snapshot(), connection)
     }
 
-    /// Returns whether the cached catalog may serve clients: the lease is valid, and the last successful check for
-    /// changes is no older than a lease.
+    /// Returns whether the cached catalog may serve clients: the lease is valid, and the last successful
+    /// check for changes is no older than a lease.
     pub fn is_current(&self) -> bool {
         self.membership.is_current()
     }
@@ -689,7 +696,8 @@ pub fn account_changes(
 ///
 /// # Errors
 ///
-/// Returns `SchemaOutOfDate` if another server has dropped the table, because this server's lease had expired.
+/// Returns `SchemaOutOfDate` if another server has dropped the table, because this server's lease had
+/// expired.
 pub fn publishing_changes(schema: &InfoSchema, table_change: TableChange) -> Result<Vec<CatalogChange>> {
     let is_created =
         |table: &TableInfo| table.change.is_some_and(|change| change.is_same_change(table_change));

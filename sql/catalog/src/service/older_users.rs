@@ -65,8 +65,8 @@ impl Catalog {
                         servers.iter().filter(|(id, _)| *id != self.membership.server_id());
                     let holder = match other_servers.find_map(|(_, entry)| blocker(entry, users)) {
                         Some(holder) => holder,
-                        // A session gives up its metadata locks only after it has stored its prepared branch, so the
-                        // branches are read last.
+                        // A session gives up its metadata locks only after it has stored its prepared branch,
+                        // so the branches are read last.
                         None if self.has_prepared_user(users.tables, users.version).await? => {
                             "a prepared XA transaction".to_owned()
                         }

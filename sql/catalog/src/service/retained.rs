@@ -1,7 +1,9 @@
-//! Dropped and replaced definitions that are still in memory, because a transaction or a plan holds an older snapshot.
+//! Dropped and replaced definitions that are still in memory, because a transaction or a plan holds an older
+//! snapshot.
 //!
-//! An account could otherwise fill its database, open a transaction, drop everything and start again. Each server publishes
-//! the sizes in its registry entry, and they have [limits](super::definition_limits) of their own.
+//! An account could otherwise fill its database, open a transaction, drop everything and start again. Each
+//! server publishes the sizes in its registry entry, and they have [limits](super::definition_limits) of
+//! their own.
 
 use std::any::Any;
 use std::sync::{Arc, Weak};

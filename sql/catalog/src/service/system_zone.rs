@@ -1,8 +1,9 @@
-//! The origin of the cluster's `SYSTEM` time zone, which is part of the [stored variables](StoredVariables::system_zone).
+//! The origin of the cluster's `SYSTEM` time zone, which is part of the [stored
+//! variables](StoredVariables::system_zone).
 //!
-//! A new cluster records the zone of the server that bootstraps it. In a cluster from release 0.5, each server uses the
-//! zone of its process until the upgrade is finalized. The transaction that finalizes it records the zone on which the
-//! registered servers agree, so no session sees a change.
+//! A new cluster records the zone of the server that bootstraps it. In a cluster from release 0.5, each
+//! server uses the zone of its process until the upgrade is finalized. The transaction that finalizes it
+//! records the zone on which the registered servers agree, so no session sees a change.
 
 use std::sync::Arc;
 
@@ -20,7 +21,8 @@ use crate::meta::{self, Meta};
 /// The first release that records the zone.
 const FIRST_RELEASE: Release = Release(0, 6, 0);
 
-/// Returns whether this server should record its own zone, because the cluster can have one but has none.
+/// Returns whether this server should record its own zone, because the cluster supports a recorded zone but
+/// has none yet.
 pub fn is_missing(variables: &StoredVariables) -> bool {
     variables.system_time_zone.is_none() && Release::enabled() >= FIRST_RELEASE
 }
@@ -32,7 +34,8 @@ pub fn initialize(variables: &mut StoredVariables) {
     }
 }
 
-/// The zones of the registered servers of a cluster that has not recorded one, each with the server's address.
+/// The zones of the registered servers of a cluster that has not recorded a zone, each with the server's
+/// address.
 struct ServerZones(Vec<(String, SystemZone)>);
 
 impl ServerZones {
@@ -78,8 +81,9 @@ pub(super) async fn check_agreement(client: &Client) -> Result<()> {
     ServerZones::read(&client.snapshot(client.timestamp().await?)).await?.check_agreement()
 }
 
-/// Records the servers' common zone as a catalog change in `txn`, which reads at `snapshot`. Without any server, that is
-/// left to the next one that starts. Returns `UpgradeRefused` if they disagree.
+/// Records the servers' common zone as a catalog change in `txn`, which reads at `snapshot`. If no server is
+/// registered, the next server that starts records its zone. Returns `UpgradeRefused` if the servers have
+/// different zones.
 pub(super) async fn record_agreement(txn: &Transaction, snapshot: &Snapshot) -> Result<()> {
     let zones = ServerZones::read(snapshot).await?;
     zones.check_agreement()?;

@@ -1,12 +1,13 @@
 //! Finalizing an upgrade, which enables the formats of the new release and ends the way back.
 //!
-//! PD records the enabled release for its members and the stores, and the catalog records it for the SQL servers, also on
-//! TiKV. PD's is raised first, so the stores can read whatever the SQL servers write. An interrupted attempt leaves a
-//! valid state, and can be repeated.
+//! PD records the enabled release for its members and the stores, and the catalog records it for the SQL
+//! servers, also on TiKV. PD's is raised first, so the stores can read whatever the SQL servers write. An
+//! interrupted attempt leaves a valid state, and can be repeated.
 //!
-//! The catalog's record is raised in a transaction that finds no older server in the [registry](rutile_cluster::membership). A server
-//! whose entry may have been missing there rewrites the record before its lease takes effect. So it either makes that
-//! transaction start again, or finds the record raised and is refused.
+//! The catalog's record is raised in a transaction that finds no older server in the
+//! [registry](rutile_cluster::membership). A server whose entry may have been missing there rewrites the
+//! record before its lease takes effect. So it either makes that transaction start again, or finds the record
+//! raised and is refused.
 
 use std::time::{Duration, Instant};
 
@@ -31,8 +32,8 @@ const CONFLICTS_MAX: u32 = 10;
 ///
 /// # Errors
 ///
-/// Returns `OldData` if an earlier release has created the catalog, even if 0.5.0 has upgraded it since. Also fails if the
-/// catalog cannot be read.
+/// Returns `OldData` if an earlier release has created the catalog, even if 0.5.0 has upgraded it since. Also
+/// fails if the catalog cannot be read.
 pub async fn check_origin(client: &Client) -> Result<()> {
     let snapshot = client.snapshot(client.timestamp().await?);
     meta::name_case::read(&snapshot).await.map(drop)
@@ -72,8 +73,8 @@ fn initial_release(client: &Client) -> Release {
     if client.is_on_tikv() { own } else { own.min(client.release()).max(Release::OLDEST_COMPATIBLE) }
 }
 
-/// Returns the release that was enabled first in this cluster, or that will be if no SQL server has started yet. Finalizing
-/// an upgrade does not change it.
+/// Returns the release that was enabled first in this cluster, or that will be if no SQL server has started
+/// yet. Finalizing an upgrade does not change it.
 ///
 /// # Errors
 ///
@@ -88,7 +89,8 @@ pub async fn first_release(client: &Client) -> Result<Release> {
     Ok(if is_new { initial_release(client) } else { Release::OLDEST_COMPATIBLE })
 }
 
-/// Admits this server, which has just written its entry without holding a lease. The first server creates the records.
+/// Admits this server, which has just written its entry without holding a lease. The first server creates the
+/// records.
 pub(super) async fn admit(client: &Client) -> Result<()> {
     let initial = initial_release(client);
     let is_new = client.snapshot(client.timestamp().await?).get(KEY).await?.is_none();
@@ -171,12 +173,13 @@ fn check_upgraded(state: &UpgradeState, target: Release) -> Result<()> {
     Err(Error::UpgradeRefused { reason })
 }
 
-/// Enables the release that all processes run, and returns the resulting state. Does nothing if it is enabled.
+/// Enables the release that all processes run, and returns the resulting state. Does nothing if it is
+/// enabled.
 ///
 /// # Errors
 ///
-/// Returns `UpgradeRefused` if the processes run different releases or the servers [disagree on the time zone](system_zone),
-/// or fails if PD or the catalog is unavailable.
+/// Returns `UpgradeRefused` if the processes run different releases or the servers [disagree on the time
+/// zone](system_zone), or fails if PD or the catalog is unavailable.
 pub async fn finalize(client: &Client) -> Result<UpgradeState> {
     let state = status(client).await?;
     let target = state.target();

@@ -11,8 +11,9 @@ use rutile_schema::model::{
     CatalogChange, DatabaseEntry, InfoSchema, ProgramKey, TableId, TableInfo, TableKind,
 };
 
-/// Sets the version of every changed table to `version`, which follows `schema`. Also moves the horizons that bound the
-/// past which accounts can read. Every change passes here, so no way of giving a privilege can omit that.
+/// Sets the version of every changed table to `version`, which follows `schema`. Also moves the horizons that
+/// bound the past which accounts can read. Every change passes here, so no way of giving a privilege can omit
+/// that.
 pub fn stamp(changes: Vec<CatalogChange>, schema: &InfoSchema, version: i64) -> Vec<CatalogChange> {
     changes
         .into_iter()
@@ -41,7 +42,8 @@ fn physical_ids(schema: &InfoSchema, id: TableId) -> Vec<TableId> {
     schema.table_by_id(id).map_or_else(|| vec![id], |(_, table)| table.physical_ids())
 }
 
-/// Puts a dropped table into the recycle bin. Returns the deletion records of one that has never been accessible.
+/// Puts a dropped table into the recycle bin. If the table has never been accessible, returns its deletion
+/// records instead.
 fn recycle_table(
     meta: &Meta<'_>,
     schema: &InfoSchema,
@@ -108,7 +110,7 @@ fn recycle_database(meta: &Meta<'_>, schema: &InfoSchema, database: &DatabaseEnt
 ///
 /// # Errors
 ///
-/// Returns `NotInRecycleBin` if one has left it, or fails if the catalog cannot be read or written.
+/// Returns `NotInRecycleBin` if an entry has left the bin, or fails if the catalog cannot be read or written.
 pub fn take_from_bin<'a>(meta: &'a Meta<'a>, changes: &[CatalogChange]) -> BoxFuture<'a, Result<()>> {
     let wanted = changes.iter().filter_map(|change| match change {
         CatalogChange::TakeFromBin { id, version } => Some((*id, *version)),

@@ -1,11 +1,13 @@
 //! The election of the counter leader, through transactions on one record.
 //!
-//! A server that needs a counter and gets no answer writes the next term into the record, which stops the previous
-//! leader from renewing its lease or raising a bound. It serves once the previous lease has ended in cluster
-//! timestamps. If those do not advance, because PD's clock was set back, it waits twice the lease on its own monotonic
-//! clock; a leader stops quoting a lease that is too old on its own.
+//! A server that needs a counter and gets no answer writes the next term into the record, which stops the
+//! previous leader from renewing its lease or raising a bound. It serves once the previous lease has ended in
+//! cluster timestamps. If the timestamps do not advance, because PD's clock was set back, it waits twice the
+//! lease on its own monotonic clock. A leader likewise stops quoting a lease that is too old by its own
+//! monotonic clock.
 //!
-//! The lease only saves callers a read of the record. An idle leader lets it expire, and keeps its term and counters.
+//! The lease only saves callers a read of the record. An idle leader lets it expire, and keeps its term and
+//! counters.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,13 +25,14 @@ use super::leader::Term;
 use crate::records;
 
 pub(super) const LEADER_KEY: &[u8] = b"m/i";
-/// Duration of the lease. It is less than the minimum by which timestamps jump when PD restarts with the default
-/// window, so a restarted playground does not wait for its previous process.
+/// Duration of the lease. It is less than the minimum by which timestamps jump when PD restarts with the
+/// default window, so a restarted playground does not wait for its previous process.
 pub(super) const LEASE_MS: u64 = 1_400;
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_millis(400);
 /// Time without an answer after which a leader is replaced although it renews its lease.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
-/// Maximum number of attempts to step down. One conflicts with a reservation that was in flight when the term ended.
+/// Maximum number of attempts to step down. An attempt conflicts with a reservation that was in flight when
+/// the term ended.
 const STEP_DOWN_ATTEMPTS_MAX: usize = 3;
 
 /// The stored record.
@@ -38,7 +41,7 @@ pub(super) struct Leadership {
     pub term: u64,
     /// `None` if the leader has resigned.
     pub server: Option<u64>,
-    /// The end of the leases of this term and all earlier ones, as the physical part of a timestamp.
+    /// The end of the leases of this term and all earlier terms, as the physical part of a timestamp.
     pub until_ms: u64,
 }
 
@@ -103,7 +106,8 @@ impl Election {
         self.with_term(|term| Some(Arc::clone(term)))
     }
 
-    /// Returns this server's term. Others may learn of a term before it has begun, so this waits for a campaign.
+    /// Returns this server's term. Others may learn of a term before it has begun, so this waits for a
+    /// campaign.
     pub async fn term_after_campaign(&self) -> Option<Arc<Term>> {
         if self.term().is_none() {
             drop(self.writing.lock().await);
@@ -147,8 +151,9 @@ impl Election {
         Ok((txn, record))
     }
 
-    /// Replaces the leader `failed`, which has not answered for `waited`, if that is due. Returns whether a later
-    /// term has been won, by any server. If this is cancelled, the term may stay without a leader until the next call.
+    /// Replaces the leader `failed`, which has not answered for `waited`, if that is due. Returns whether a
+    /// later term has been won, by any server. If this is cancelled, the term may stay without a leader until
+    /// the next call.
     ///
     /// # Errors
     ///
@@ -223,8 +228,8 @@ impl Election {
         self.step_down(None).await
     }
 
-    /// Ends this server's term, unless `number` names another, and gives up its lease and its unused values. The answers
-    /// that it has given stay valid, because they precede everything that a successor does.
+    /// Ends this server's term, unless `number` names another, and gives up its lease and its unused values.
+    /// The answers that it has given stay valid, because they precede everything that a successor does.
     ///
     /// # Errors
     ///
@@ -249,7 +254,8 @@ impl Election {
     }
 }
 
-/// The options of the transactions on the record and the bounds. They are small, and reads depend on them too.
+/// The options of the transactions on the record and the bounds. They are small, and reads depend on them
+/// too.
 pub(super) fn optimistic() -> TxnOptions {
     TxnOptions { mode: TxnMode::Optimistic, allow_on_almost_full: true, ..TxnOptions::default() }
 }
@@ -259,7 +265,8 @@ async fn write(txn: &Transaction, record: Leadership) -> Result<bool> {
     try_commit(txn).await
 }
 
-/// Commits a transaction. Returns `false` if it should be repeated from the start, whether or not it has committed.
+/// Commits a transaction. Returns `false` if it should be repeated from the start, whether or not it has
+/// committed.
 ///
 /// # Errors
 ///

@@ -15,7 +15,8 @@ use super::election::{LEADER_KEY, LEASE_MS, Leadership, optimistic, try_commit};
 use super::{Answer, Batch, CounterId, Demand};
 use crate::auto_increment::sequence::{self, Sequence};
 
-/// The leader reserves the values that it expects to issue in this time. A failover skips at most those.
+/// The leader reserves the values that it expects to issue in this time. A failover skips at most the
+/// reserved values.
 const WINDOW_MS: u64 = 2_000;
 const WINDOW_VALUES_MIN: u64 = 16;
 const WINDOW_VALUES_MAX: u64 = 16_384;
@@ -25,7 +26,8 @@ const REMAINDER_DIVISOR: u64 = 64;
 const IDLE_MS: u64 = 5_000;
 /// Maximum number of attempts to store a bound.
 const ATTEMPTS_MAX: usize = 50;
-/// Maximum number of counters whose unused values a leader gives back, so that its successor does not wait long.
+/// Maximum number of counters whose unused values a leader gives back, so that its successor does not wait
+/// long.
 const RELEASED_COUNTERS_MAX: usize = 1024;
 
 /// The state of the leader in one term. It is discarded with the term.
@@ -70,7 +72,8 @@ struct Reservation {
 }
 
 impl Reservation {
-    /// Plans the reservation that follows `previous`. It covers `demands` on a counter at `next`, and a window beyond.
+    /// Plans the reservation that follows `previous`. It covers `demands` on a counter at `next`, and a
+    /// window beyond.
     fn plan(previous: Option<Reservation>, next: u64, demands: &[Demand], now: Instant) -> Reservation {
         let increment = demands.iter().map(|demand| demand.series.increment).max().unwrap_or(1);
         let window = previous.map_or(0, |Reservation { window, origin: (from, since), .. }| {
@@ -137,15 +140,15 @@ impl Term {
         self.has_ended.load(Ordering::SeqCst)
     }
 
-    /// Returns the next value of a counter that is in memory, unless the term has ended. Operations after its end go
-    /// unanswered, and a successor need not continue above them.
+    /// Returns the next value of a counter that is in memory, unless the term has ended. Operations after its
+    /// end go unanswered, and a successor need not continue above them.
     pub fn next(&self, id: CounterId) -> Option<u64> {
         let next = self.counters.get(&id)?.state.lock().map(|state| state.next);
         next.filter(|_| !self.has_ended())
     }
 
-    /// Lowers the stored bounds to the last values that were used, so that a successor leaves no gap. The term must have
-    /// ended, and `txn` must have found it in the leader record and must write that record.
+    /// Lowers the stored bounds to the last values that were used, so that a successor leaves no gap. The
+    /// term must have ended, and `txn` must have found it in the leader record and must write that record.
     ///
     /// # Errors
     ///
@@ -176,8 +179,8 @@ impl Term {
         used.take(RELEASED_COUNTERS_MAX).collect()
     }
 
-    /// Removes the counters that `schema` lacks, unless they have reserved values within `idle`: a bulk load fills a
-    /// table before it is in the schema.
+    /// Removes the counters that `schema` lacks, unless they have reserved values within `idle`: a bulk load
+    /// fills a table before it is in the schema.
     pub fn evict(&self, schema: &InfoSchema, idle: Duration) {
         self.counters.retain(|id, counter| {
             id.exists_in(schema)
@@ -186,7 +189,8 @@ impl Term {
         });
     }
 
-    /// Completes an answer. It must be called after the counter was accessed, so that this happened within the term.
+    /// Completes an answer. It must be called after the counter was accessed, so that this happened within
+    /// the term.
     fn answer(&self, next: u64) -> Option<Answer> {
         let now_ms = self.elapsed_ms();
         if self.used_ms.load(Ordering::Relaxed) != now_ms {
@@ -255,7 +259,7 @@ impl Term {
         Ok(None)
     }
 
-    /// Stores a bound that covers `demands`, or ends the term if there is a later one. The caller holds
+    /// Stores a bound that covers `demands`, or ends the term if a later term has begun. The caller holds
     /// [`Counter::storing`].
     async fn reserve(&self, id: CounterId, counter: &Counter, demands: &[Demand]) -> Result<()> {
         let key = bound_key(id);
@@ -289,7 +293,8 @@ mod tests {
     use super::*;
     use crate::auto_increment::Series;
 
-    /// Issues single values at a constant rate. Returns the number of reservations, and the gap of a failover then.
+    /// Issues single values at a constant rate. Returns the number of reservations, and the gap of a failover
+    /// then.
     fn run(values: u64, interval: Duration, type_max: u64) -> (u64, u64) {
         let one = Demand { min: 1, count: 1, series: Series::ALL, type_max };
         let mut now = Instant::now();

@@ -1,5 +1,6 @@
-//! The AUTO_INCREMENT counters of the cluster. One elected SQL server, the *counter leader*, keeps them in memory and
-//! stores an upper *bound* for each ahead of use. The other servers send it their requests in batches.
+//! The AUTO_INCREMENT counters of the cluster. One elected SQL server, the *counter leader*, keeps them in
+//! memory and stores an upper *bound* for each ahead of use. The other servers send it their requests in
+//! batches.
 //!
 //! Invariants:
 //!
@@ -54,7 +55,8 @@ const CLAIM_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum interval at which the counters of dropped tables are removed from memory.
 const EVICT_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Identifies a counter. Lowering a table's AUTO_INCREMENT starts a new epoch, because a counter never decreases.
+/// Identifies a counter. Lowering a table's AUTO_INCREMENT starts a new epoch, because a counter never
+/// decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CounterId {
     table: TableId,
@@ -73,7 +75,8 @@ impl CounterId {
     }
 }
 
-/// The values that a session generates: `auto_increment_offset` plus a multiple of `auto_increment_increment`.
+/// The values that a session generates: `auto_increment_offset` plus a multiple of
+/// `auto_increment_increment`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Series {
     increment: u64,
@@ -91,6 +94,7 @@ impl Series {
     }
 
     /// Returns the smallest value of the series that is at least `value`, or `u64::MAX` if there is none.
+    /// With an increment of 3 and an offset of 2, the series is 2, 5, 8, …, so 6 is aligned to 8.
     pub fn align(self, value: u64) -> u64 {
         if self.increment == 1 {
             return value;
@@ -100,7 +104,8 @@ impl Series {
     }
 }
 
-/// An operation on a counter: raise its next value to `min`, and then take `count` consecutive values of `series`.
+/// An operation on a counter: raise its next value to `min`, and then take `count` consecutive values of
+/// `series`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Demand {
     pub min: u64,
@@ -118,8 +123,10 @@ impl Demand {
         self.min == 0 && self.count == 0
     }
 
-    /// Applies the operation to a counter's next value. Returns the interval of the values taken, which ends at the
-    /// new next value. There are fewer than `count` if they reach `u64::MAX`, which is never issued.
+    /// Applies the operation to a counter's next value. Returns the interval of the values taken, which ends
+    /// at the new next value. There are fewer than `count` if they reach `u64::MAX`, which is never issued.
+    /// For example, with a next value of 21, an increment of 10 and an offset of 3, a `count` of 2 takes 23
+    /// and 33, and returns `23..34`.
     pub fn apply(&self, next: &mut u64) -> Range<u64> {
         *next = self.min.max(*next);
         let first = self.series.align(*next);
@@ -165,7 +172,8 @@ struct Answer {
     until_ms: u64,
 }
 
-/// This server's requests for one counter. Those that arrive while a batch is in flight form the next one.
+/// This server's requests for one counter. The requests that arrive while a batch is in flight form the next
+/// batch.
 #[derive(Default)]
 struct Queue {
     waiting: Vec<(Demand, oneshot::Sender<Result<Answer>>)>,
@@ -180,13 +188,13 @@ pub struct Counters {
     peers: Arc<Peers>,
     election: Election,
     queues: DashMap<CounterId, Queue>,
-    /// Whether this server should lead, even if another one does.
+    /// Whether this server should lead, even if another server is leading.
     pub is_claimed: AtomicBool,
 }
 
 impl Counters {
-    /// Creates the service of a server, which becomes the leader when it needs a counter and finds no other, or when it
-    /// claims the counters.
+    /// Creates the service of a server, which becomes the leader when it needs a counter and finds no other,
+    /// or when it claims the counters.
     pub fn new(client: Client, peers: Arc<Peers>) -> Arc<Counters> {
         let election = Election::new(client.clone(), peers.id());
         let queues = DashMap::new();
@@ -214,8 +222,9 @@ impl Counters {
         counters
     }
 
-    /// Renews the leader's lease, pursues a claim and evicts counters until `stop`. An eviction visits all counters, so
-    /// there is none unless the schema has changed. A counter that one has to spare stays until the next.
+    /// Renews the leader's lease, pursues a claim and evicts counters until `stop`. An eviction visits all
+    /// counters, so it runs only if the schema has changed. A counter of a dropped table that is in use, or
+    /// was recently, stays until the next eviction.
     pub async fn maintain(
         self: Arc<Self>,
         current_schema: impl Fn() -> Arc<InfoSchema>,
@@ -309,7 +318,7 @@ impl Counters {
         Ok(demand.apply(&mut answer.next))
     }
 
-    /// Returns `answer` if its term was still the current one at `began`, and otherwise repeats the request.
+    /// Returns `answer` if its term was still current at `began`, and otherwise repeats the request.
     fn confirm<'a>(
         self: &'a Arc<Self>,
         id: CounterId,
@@ -403,7 +412,8 @@ impl Counters {
         Err(Error::AutoIncrementFailed)
     }
 
-    /// Calls another server. A slow call is abandoned only when the leader has changed, because its values are lost.
+    /// Calls another server. A slow call is abandoned only when the leader has changed, because its values
+    /// are lost.
     async fn ask(&self, leader: Leadership, batch: &Batch, first_asked: Instant) -> Result<Option<Answer>> {
         let Some(server) = leader.server.filter(|server| *server != self.peers.id()) else { return Ok(None) };
         let replaced = async {

@@ -1,11 +1,11 @@
-//! Cluster-wide metadata locks, with MySQL's modes, queue priorities and deadlock victims (MySQL manual, "Metadata
-//! Locking").
+//! Cluster-wide metadata locks, with MySQL's modes, queue priorities and deadlock victims (MySQL manual,
+//! "Metadata Locking").
 //!
 //! **Invariant:** two conflicting locks are never held at once by servers that are both in the
 //! registry of SQL servers.
 //!
-//! Every server has a lock table. A *weak* lock, which is all that an ordinary statement takes, is granted from that
-//! table alone. A *strong* lock takes a round through the registry:
+//! Every server has a lock table. A *weak* lock, which is all that an ordinary statement takes, is granted
+//! from that table alone. A *strong* lock takes a round through the registry:
 //!
 //! 1. The requester writes a *claim* into its entry.
 //! 2. Every server reads the registry, and grants no conflicting lock from then on. It writes an acknowledgement into its
@@ -14,17 +14,18 @@
 //!    no conflict. On a conflict the claim becomes a *pending* request, which holds up requests of lower priority, and is
 //!    made again later.
 //!
-//! A server that joins writes its entry before it reads the registry, so it either sees a claim or is waited for. It loads
-//! the catalog between reading the registry and acting on it, so the next holder of a lock sees what the previous holder has
-//! changed. Entries hold states, not events, and notifications only prompt a read, so messages may be lost, repeated or
-//! late. The locks of a dead or stalled server end when the others delete its entry; nothing that it began before then
-//! commits (see `service::commit_gate`).
+//! A server that joins writes its entry before it reads the registry, so it either sees a claim or is waited
+//! for. It loads the catalog between reading the registry and acting on it, so the next holder of a lock sees
+//! what the previous holder has changed. Entries hold states, not events, and notifications only prompt a
+//! read, so messages may be lost, repeated or late. The locks of a dead or stalled server end when the others
+//! delete its entry; nothing that it began before then commits (see `rutile_catalog::service::commit_gate`).
 //!
-//! A server that sees no other one only writes that into its entry, and then needs no writes for its locks. A server that
-//! joins grants nothing until that entry lists them again.
+//! A server that sees no other server only notes in its entry that it is alone, and then needs no writes for
+//! its locks. A server that joins grants nothing until that entry lists them again.
 //!
-//! The entries also hold all waits, so each server finds the cluster's deadlocks by itself, and aborts its own victims.
-//! Prepared XA transactions and multi-step schema changes need no server: their catalog records are their locks.
+//! The entries also hold all waits, so each server finds the cluster's deadlocks by itself, and aborts its
+//! own victims. Prepared XA transactions and multi-step schema changes need no server: their catalog records
+//! are their locks.
 
 mod published;
 mod queue;
@@ -77,8 +78,8 @@ pub struct ListedLock {
 }
 
 impl LockManager {
-    /// Creates the manager. `may_be_alone` requires that a restart ends the server's entry at once, because the successor
-    /// would otherwise wait for it before it runs any statement.
+    /// Creates the manager. `may_be_alone` requires that a restart ends the server's entry at once, because
+    /// the successor would otherwise wait for it before it runs any statement.
     pub fn new(client: Client, server: u64, may_be_alone: bool) -> Arc<LockManager> {
         Arc::new(LockManager {
             client,
@@ -108,8 +109,8 @@ impl LockManager {
         self.queue.read().table().strong(key).iter().any(|entry| entry.mode == LockMode::SharedNoReadWrite)
     }
 
-    /// Changes the queue and advances it. A change that concerns no other server is written with the next one that does,
-    /// or at the next poll.
+    /// Changes the queue and advances it. A change that concerns no other server is written with the next
+    /// change that does, or at the next poll.
     fn update<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.write();
         let before = queue.published();
@@ -169,7 +170,8 @@ impl LockManager {
         self.update(Queue::lose_all);
     }
 
-    /// Waits until every server with a valid lease has acted on this server's current locks and catalog version.
+    /// Waits until every server with a valid lease has acted on this server's current locks and catalog
+    /// version.
     pub async fn await_acknowledgement(&self) {
         let mut viewed = self.viewed_at.subscribe();
         let sequence = self.update(Queue::next_sequence);
@@ -192,12 +194,13 @@ impl LockOwner {
         self.holder.connection
     }
 
-    /// Returns whether the owner holds this lock or a stronger one.
+    /// Returns whether the owner holds this lock or a stronger lock.
     pub fn holds(&self, request: &LockRequest) -> bool {
         self.holder.locks.lock().iter().any(|held| held.covers(request))
     }
 
-    /// Returns whether others may be waiting for the owner: it holds a strong lock, or one that a strong request waits for.
+    /// Returns whether others may be waiting for the owner: it holds a strong lock, or a weak lock that a
+    /// strong request waits for.
     pub fn is_awaited(&self) -> bool {
         let queue = self.manager.queue.read();
         let locks = self.holder.locks.lock();
@@ -238,12 +241,13 @@ pub enum Precedence {
     /// The owner ranks with sessions that only read or write rows as a deadlock victim, because it can
     /// [back off](LockSet::back_off).
     GivesWay,
-    /// The request makes no other session fail. Its owner is the victim of any deadlock, and an exclusive request does not
-    /// hold up the transactions that it waits for.
+    /// The request makes no other session fail. Its owner is the victim of any deadlock, and an exclusive
+    /// request does not hold up the transactions that it waits for.
     Lowest,
 }
 
-/// Locks of one owner that have the same duration, such as those of a statement. Dropping the set releases them.
+/// Locks of one owner that have the same duration, such as the locks of a statement. Dropping the set
+/// releases them.
 pub struct LockSet {
     owner: Arc<LockOwner>,
     id: u64,
@@ -255,7 +259,8 @@ impl LockSet {
         &self.owner
     }
 
-    /// Takes weak locks in the given order, in local memory. Returns false at the first one that must be waited for.
+    /// Takes weak locks in the given order, in local memory. Returns false at the first lock that must be
+    /// waited for.
     pub fn try_acquire<'a>(&self, requests: impl IntoIterator<Item = &'a LockRequest>) -> bool {
         let queue = self.owner.manager.queue.read();
         let mut requests = requests.into_iter();
@@ -263,19 +268,20 @@ impl LockSet {
             .all(|request| !request.mode.is_strong() && queue.try_grant(&self.owner.holder, self.id, request))
     }
 
-    /// Takes locks in the given order. Those that have been granted stay in the set after an error, or if the future is
-    /// dropped.
+    /// Takes locks in the given order. The locks that have been granted stay in the set after an error, or if
+    /// the future is dropped.
     ///
     /// # Errors
     ///
-    /// Returns `LockWaitTimeout`, `QueryInterrupted`, `Deadlock`, `LockLost` if the server lost its lease meanwhile, or
-    /// another error if the cluster is unavailable.
+    /// Returns `LockWaitTimeout`, `QueryInterrupted`, `Deadlock`, `LockLost` if the server lost its lease
+    /// meanwhile, or another error if the cluster is unavailable.
     pub async fn acquire(&self, requests: &[LockRequest], wait: LockWait<'_>) -> Result<()> {
         self.acquire_with_optional(requests, &[], wait).await
     }
 
-    /// Like [`LockSet::acquire`], and takes the strong locks `optional` in the same round of acknowledgements, unless a
-    /// strong request has to wait. [`LockSet::requests`] tells which of them have been granted.
+    /// Like [`LockSet::acquire`], and takes the strong locks `optional` in the same round of
+    /// acknowledgements, unless a strong request has to wait. [`LockSet::requests`] tells which of them have
+    /// been granted.
     ///
     /// # Errors
     ///
@@ -363,8 +369,9 @@ impl LockSet {
         }
     }
 
-    /// Releases all locks of a deadlock victim, and waits until the requests that they held up have had their turn. A
-    /// victim that started over at once could overtake those by its priority, and meet the same deadlock again.
+    /// Releases all locks of a deadlock victim, and waits until the requests that they held up have had their
+    /// turn. A victim that started over at once could overtake these requests by its priority, and meet the
+    /// same deadlock again.
     pub async fn back_off(&self) {
         let manager = &self.owner.manager;
         let mut keys = Vec::new();
@@ -424,7 +431,8 @@ impl LockSet {
         }
     }
 
-    /// Releases the locks for which `is_released` returns true. It sees them in the order in which they were granted.
+    /// Releases the locks for which `is_released` returns true. It sees them in the order in which they were
+    /// granted.
     pub fn release(&self, mut is_released: impl FnMut(&LockRequest) -> bool) {
         let manager = &self.owner.manager;
         let mut concerns_others = false;

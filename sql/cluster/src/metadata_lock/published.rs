@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 pub struct ServerLocks {
     /// Increases whenever the server needs the others to acknowledge its entry.
     pub(super) sequence: u64,
-    /// Whether the server has seen no other one, and therefore does not list its locks.
+    /// Whether the server has seen no other server, and therefore does not list its locks.
     pub(super) is_alone: bool,
-    /// For each other server, the `sequence` of the last entry that has taken effect on this one.
+    /// For each other server, the `sequence` of the last entry that has taken effect on this server.
     pub(super) acknowledged: BTreeMap<u64, u64>,
     /// All strong locks, all waiting requests, and the weak locks for which a strong request waits.
     pub(super) tickets: Vec<Ticket>,
@@ -38,8 +38,9 @@ impl Audience {
 }
 
 impl ServerLocks {
-    /// Returns the servers that the change from `before` concerns. An acknowledgement concerns only the server that gets it.
-    /// A grant concerns none, because a claim excludes the same locks, and the acknowledgement of a rival reports it.
+    /// Returns the servers that the change from `before` concerns. An acknowledgement concerns only the
+    /// server that gets it. A grant concerns none, because a claim excludes the same locks, and the
+    /// acknowledgement of a rival reports it.
     pub(crate) fn audience(&self, before: &ServerLocks) -> Audience {
         let ServerLocks { sequence, is_alone, acknowledged, tickets: _, waits: _ } = self;
         if (sequence, is_alone) != (&before.sequence, &before.is_alone) || !self.has_only_granted(before) {
@@ -49,7 +50,8 @@ impl ServerLocks {
         Audience::Servers(new.map(|(server, _)| *server).collect())
     }
 
-    /// Returns whether the tickets and waits are those of `before`, apart from claims whose grant has ended a wait.
+    /// Returns whether the tickets and waits are those of `before`, apart from claims whose grant has ended a
+    /// wait.
     fn has_only_granted(&self, before: &ServerLocks) -> bool {
         let mut owners = BTreeSet::new();
         for (old, new) in before.tickets.iter().zip(&self.tickets).filter(|(old, new)| old != new) {
@@ -85,8 +87,9 @@ pub(super) enum TicketState {
     Granted,
 }
 
-/// The place of a request among those of equal priority: the timestamp at which its owner began to wait for this lock,
-/// and then the unique one at which it asked for the first.
+/// The place of a request among the requests of equal priority. Requests are ordered by the timestamp at
+/// which their owner began to wait for this lock, and then by the unique timestamp at which it asked for its
+/// first lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Turn(pub u64, pub u64);
 
@@ -98,7 +101,8 @@ pub(super) struct Wait {
     pub since: u64,
     /// Whether the owner is a preferred deadlock victim whatever it waits for.
     pub gives_way: bool,
-    /// Whether the owner waits with [`Precedence::Lowest`](super::Precedence::Lowest). Release 0.5.0 ignores this field.
+    /// Whether the owner waits with [`Precedence::Lowest`](super::Precedence::Lowest). Release 0.5.0 ignores
+    /// this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_lowest_precedence: bool,
     /// The schema change that the owner waits for, if it does not wait for a lock.
@@ -125,10 +129,11 @@ pub struct ClusterView {
     pub ts: Timestamp,
     /// This server's sequence number before the read.
     pub sequence: u64,
-    /// The servers whose locks are valid, including this one.
+    /// The servers whose locks are valid, including this server.
     pub servers: Vec<RegisteredServer>,
-    /// The tables of prepared XA transactions. They must be no older than the registry, because a session releases its
-    /// locks after it has stored its branch. They are needed only while this server has a strong request.
+    /// The tables of prepared XA transactions. They must be no older than the registry, because a session
+    /// releases its locks after it has stored its branch. They are needed only while this server has a strong
+    /// request.
     pub prepared: Vec<TableId>,
 }
 

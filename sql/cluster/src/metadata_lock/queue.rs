@@ -17,10 +17,11 @@ use super::table::{Entry, LockTable, Party, blocking_changes};
 use super::{ListedLock, Precedence};
 use crate::schema_use::TouchedTables;
 
-/// Time for which a claim holds up new weak requests while it waits for the weak locks that were granted before it.
+/// Time for which a claim holds up new weak requests while it waits for the weak locks that were granted
+/// before it.
 ///
-/// A waiting `LOCK TABLES … READ` does not hold up writers. In MySQL it gets its turn at any instant without a writer,
-/// which on a cluster would have to last for a round of acknowledgements.
+/// A waiting `LOCK TABLES … READ` does not hold up writers. In MySQL it gets its turn at any instant without
+/// a writer, which on a cluster would have to last for a round of acknowledgements.
 pub(super) const CLAIM_PATIENCE: Duration = Duration::from_millis(100);
 
 /// The locks that one owner has been granted.
@@ -73,7 +74,7 @@ pub(super) enum Progress {
 pub(super) enum Goal {
     /// Locks, which are granted in this order.
     Locks(VecDeque<(LockRequest, Step)>),
-    /// A schema version after this one, while a change restricts the access to a table.
+    /// A schema version after the given version, while a change restricts the access to a table.
     NextStep(ChangeId, i64),
 }
 
@@ -82,10 +83,11 @@ pub(super) enum Goal {
 pub(super) enum Step {
     /// An earlier request of the waiter is pending.
     Unsent,
-    /// The request waits for strong tickets, or for these weak ones by their serials.
+    /// The request waits for strong tickets, or for these weak tickets, identified by their serials.
     Pending(Vec<(Party, u64)>),
-    /// The claim is part of the entries from `sequence` on. `awaits_local` is set while this server has a conflicting weak
-    /// lock. Its holder may become a prepared XA transaction, so the claim is renewed when it is gone.
+    /// The claim is part of the entries from `sequence` on. `awaits_local` is set while this server has a
+    /// conflicting weak lock. Its holder may become a prepared XA transaction, so the claim is renewed when
+    /// it is gone.
     Claimed { sequence: u64, at: Instant, awaits_local: bool },
 }
 
@@ -93,8 +95,8 @@ pub(super) struct Waiter {
     pub holder: Arc<Holder>,
     pub set: u64,
     pub goal: Goal,
-    /// The number of strong requests at the end of the goal that are withdrawn as soon as a strong request has to wait,
-    /// or has been claimed for [`CLAIM_PATIENCE`].
+    /// The number of strong requests at the end of the goal that are withdrawn as soon as a strong request
+    /// has to wait, or has been claimed for [`CLAIM_PATIENCE`].
     pub optional_count: usize,
     /// The timestamp at which the wait began.
     pub since: u64,
@@ -271,7 +273,8 @@ impl Queue {
         self.published.sequence
     }
 
-    /// Returns whether the view is from after `sequence` took effect, and all `required` servers have acknowledged it.
+    /// Returns whether the view is from after `sequence` took effect, and all `required` servers have
+    /// acknowledged it.
     pub fn is_acknowledged(&self, sequence: u64, required: impl Fn(&RegisteredServer) -> bool) -> bool {
         let written = self.alone_since.unwrap_or(sequence);
         let is_written = |own: &RegisteredServer| own.id == self.server && own.locks.sequence >= written;
@@ -290,12 +293,14 @@ impl Queue {
         Party::Owner { server: self.server, owner: holder.id }
     }
 
-    /// Grants a weak lock unless it has to wait. Needs no [`Queue::advance`], because a lock for which a request waits
-    /// is granted here only to an owner that the request already waits for, or if that request yields to it.
+    /// Grants a weak lock unless it has to wait. Needs no [`Queue::advance`], because a lock for which a
+    /// request waits is granted here only to an owner that the request already waits for, or if that request
+    /// yields to it.
     pub fn try_grant(&self, holder: &Holder, set: u64, request: &LockRequest) -> bool {
         let mut locks = holder.locks.lock();
         let covers = |held: &HeldLock| held.covers(request);
-        // An exclusive request cannot be granted while the holder has any lock on the key, so one more is safe.
+        // An exclusive request cannot be granted while the holder has any lock on the key, so granting the
+        // holder another lock is safe.
         let may_pass = |blocker: &Entry| {
             blocker.mode == LockMode::Exclusive
                 && blocker.state != TicketState::Granted
@@ -313,8 +318,8 @@ impl Queue {
         true
     }
 
-    /// Moves every waiter as far as it can go and breaks deadlocks. Must follow every change to the queue, and the
-    /// release of a strong or contested lock.
+    /// Moves every waiter as far as it can go and breaks deadlocks. Must follow every change to the queue,
+    /// and the release of a strong or contested lock.
     pub fn advance(&mut self, now: Instant) {
         loop {
             let tickets = self.rebuild_table();
@@ -425,7 +430,8 @@ impl Queue {
         }
     }
 
-    /// Grants, claims or queues the strong requests at the front of a waiter. Returns whether its tickets changed.
+    /// Grants, claims or queues the strong requests at the front of a waiter. Returns whether its tickets
+    /// changed.
     fn advance_strong(&mut self, index: usize, now: Instant) -> bool {
         let waiter = &self.waiters[index];
         let strong = || waiter.requests().take_while(|(request, _)| request.mode.is_strong());
@@ -496,9 +502,9 @@ impl Queue {
         if self.table.strong(&request.key).iter().any(covers) {
             return Verdict::Grant;
         }
-        // Of two claims that cross, the later request's is withdrawn. The acknowledgement that it needs already lists the
-        // earlier one, so equal requests are granted in order. Priority applies once it is pending for good; if both
-        // gave way at once, they could do so forever.
+        // Of two claims that cross, the later request's is withdrawn. The acknowledgement that it needs
+        // already lists the earlier claim, so equal requests are granted in order. Priority applies once it
+        // is pending for good; if both gave way at once, they could do so forever.
         let is_claimed = matches!(step, Step::Claimed { .. });
         let will_withdraw = |other: &Entry| {
             matches!(other.state, TicketState::Claimed(turn) | TicketState::Provisional(turn) if turn > waiter.turn())
@@ -506,7 +512,8 @@ impl Queue {
         };
         let (strong, weak): (Vec<&Entry>, Vec<&Entry>) =
             self.table.blockers(party, request).partition(|blocker| blocker.mode.is_strong());
-        // Writers have priority over a read lock, except for those that its own claim holds up.
+        // Writers have priority over a read lock, except for the writers that the read lock's own claim holds
+        // up.
         let weak = weak.iter().filter(|blocker| {
             !is_claimed
                 || blocker.state == TicketState::Granted

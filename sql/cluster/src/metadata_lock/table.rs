@@ -91,11 +91,13 @@ impl LockTable {
         entries.filter(move |entry| entry.blocks(party, mode))
     }
 
-    /// Returns the owners that must give up so that no cycle of waits remains. `waits` has each wait with its server.
+    /// Returns the owners that must give up so that no cycle of waits remains. `waits` has each wait with its
+    /// server.
     ///
-    /// The victim of a cycle is an owner of the lowest precedence if there is one. Otherwise, as in MySQL, it is a session
-    /// that only reads or writes rows, and among equals the one that began to wait last. Servers with the same view find the same victims. A claim is about to be granted
-    /// or withdrawn, so it is not part of a cycle.
+    /// The victim of a cycle is an owner of the lowest precedence if there is one. Otherwise, as in MySQL, it
+    /// is a session that only reads or writes rows, and among equals the session that began to wait last.
+    /// Servers with the same view find the same victims. A claim is about to be granted or withdrawn, so it
+    /// is not part of a cycle.
     pub fn victims(&self, waits: &[(u64, &Wait)], schema: &InfoSchema) -> Vec<Party> {
         let mut graph = WaitGraph::default();
         for (server, wait) in waits {
@@ -141,10 +143,11 @@ impl LockTable {
 
 /// Returns the schema changes because of which a request cannot be granted.
 ///
-/// The marker of a multi-step change in a table's definition is that change's lock, which therefore lasts as long as
-/// the change, whichever server runs it. It excludes strong locks on the table. A job also excludes the global read lock
-/// and the backup lock; for other changes, the locks of their statements do that. While a job admits readers, it also admits
-/// `LOCK TABLES … READ`, for which it waits before the step that shows its change.
+/// The marker of a multi-step change in a table's definition is that change's lock, which therefore lasts as
+/// long as the change, whichever server runs it. It excludes strong locks on the table. A job also excludes
+/// the global read lock and the backup lock; for other changes, the locks of their statements do that. While
+/// a job admits readers, it also admits `LOCK TABLES … READ`, for which it waits before the step that shows
+/// its change.
 pub(super) fn blocking_changes(request: &LockRequest, schema: &InfoSchema) -> impl Iterator<Item = ChangeId> {
     let admits_read_locks = |change: &TableChange| change.recorded && change.access != TableAccess::None;
     let changes = match &request.key {

@@ -339,8 +339,8 @@ fn transaction_is_the_victim_of_a_deadlock_with_a_schema_change() {
     assert_eq!(cluster.progress(0), Progress::Deadlock);
 }
 
-/// Servers join, write, read and act at arbitrary times. No two conflicting locks are ever held, and every wait ends once
-/// the sessions that do not wait have released their locks.
+/// Servers join, write, read and act at arbitrary times. No two conflicting locks are ever held, and every
+/// wait ends once the sessions that do not wait have released their locks.
 #[test]
 fn random_schedules_exclude_conflicts_and_end() {
     const SESSIONS: usize = 6;

@@ -1,8 +1,9 @@
-//! Authentication of calls between SQL servers. It does not depend on TLS, because the status port asks for no
-//! client certificate.
+//! Authentication of calls between SQL servers. It does not depend on TLS, because the status port asks for
+//! no client certificate.
 //!
-//! Each process draws a [`Secret`] at startup and publishes it in its registry entry, so only those who can read
-//! the catalog can call it, and a later process at the same address accepts nothing that was meant for it.
+//! Each process draws a [`Secret`] at startup and publishes it in its registry entry, so only those who can
+//! read the catalog can call it, and a later process at the same address accepts nothing that was meant for
+//! it.
 //!
 //! ```text
 //! request ticket = sender ID, sequence number, SHA-256(body), HMAC(secret, those three, method)
@@ -22,7 +23,8 @@ use crate::registry::endpoint::Secret;
 
 /// Number of later requests from the same sender that may overtake a request.
 const REPLAY_WINDOW: usize = 4096;
-/// Number of new senders after which all windows shrink to their highest number. Most senders have exited by then.
+/// Number of new senders after which all windows shrink to their highest number. Most senders have exited by
+/// then.
 const SHRINK_INTERVAL_SENDERS: usize = 256;
 const DIGEST_BYTES: usize = 32;
 const TICKET_BYTES: usize = 16 + 2 * DIGEST_BYTES;

@@ -1,7 +1,8 @@
 //! The RPC service between SQL servers.
 //!
-//! A call is an HTTP/2 request to the status port of the other server, with a JSON body. Each server publishes
-//! its [`PeerEndpoint`] in the server registry, and keeps one connection to each server that it calls.
+//! A call is an HTTP/2 request to the status port of the other server, with a JSON body. Each server
+//! publishes its [`PeerEndpoint`] in the server registry, and keeps one connection to each server that it
+//! calls.
 //!
 //! Invariants:
 //!
@@ -187,15 +188,16 @@ impl Peers {
             .min(rutile_base::memory::limit_bytes())
     }
 
-    /// Returns the sizes of the dropped definitions that each other server in the cached registry still holds.
+    /// Returns the sizes of the dropped definitions that each other server in the cached registry still
+    /// holds.
     pub fn retained_sizes(&self) -> Vec<RetainedSizes> {
         self.directory.read().retained.clone()
     }
 
     /// Registers the handler of `R`. Until then, such requests fail with `NotServing`.
     ///
-    /// A handler should answer promptly: with TLS, a connection carries at most 200 calls at a time, and a call
-    /// that lasts over three minutes may fail.
+    /// A handler should answer promptly: with TLS, a connection carries at most 200 calls at a time, and a
+    /// call that lasts over three minutes may fail.
     ///
     /// # Panics
     ///
@@ -291,8 +293,8 @@ impl Peers {
         self.directory.read().servers.get(&server).cloned()
     }
 
-    /// Replaces the cached registry with `servers`, unless it comes from a later read. `read_at` must have been
-    /// taken before the read obtained its timestamp. A process that has been restarted is left out.
+    /// Replaces the cached registry with `servers`, unless it comes from a later read. `read_at` must have
+    /// been taken before the read obtained its timestamp. A process that has been restarted is left out.
     pub fn update(&self, read_at: Instant, servers: &[(u64, ServerEntry)]) {
         let mut directory = self.directory.write();
         if read_at < directory.read_at {

@@ -1,9 +1,10 @@
 //! Server numbers: small integers that tell the running SQL servers apart, for use in connection ids.
 //!
-//! A server claims its number at startup and keeps it until it exits, whatever happens to its lease. One record lists
-//! the numbers in the order in which their owners were last seen in the registry, and a claim takes an unused number or
-//! else the least recently seen. A number is therefore reused only after about [`SERVER_NUMBERS`] servers have
-//! started while its owner was not registered, which covers both a restart and a stall.
+//! A server claims its number at startup and keeps it until it exits, whatever happens to its lease. One
+//! record lists the numbers in the order in which their owners were last seen in the registry, and a claim
+//! takes an unused number or else the least recently seen. A number is therefore reused only after about
+//! [`SERVER_NUMBERS`] servers have started while its owner was not registered, which covers both a restart
+//! and a stall.
 
 use rutile_error::{Error, Result};
 

@@ -1,9 +1,10 @@
 //! Validation of the `ALGORITHM` and `LOCK` clauses. A request for a cheaper algorithm than the change allows
 //! is rejected up front.
 //!
-//! Metadata-only changes are INSTANT, adding or dropping indexes is INPLACE, and most type changes are COPY. A change that
-//! rebuilds the table is classified as in MySQL, regardless of how Rutile performs it. One that leaves the rows as they are
-//! may be cheaper than in MySQL. See "Online DDL Operations" in the MySQL manual.
+//! Metadata-only changes are INSTANT, adding or dropping indexes is INPLACE, and most type changes are COPY.
+//! A change that rebuilds the table is classified as in MySQL, regardless of how Rutile performs it. A change
+//! that leaves the rows as they are may be cheaper than in MySQL. See "Online DDL Operations" in the MySQL
+//! manual.
 
 use rutile_error::{Error, Result};
 use rutile_parser::ast::AlterAction;
@@ -13,7 +14,8 @@ use rutile_types::{Charset, FieldType, MysqlType};
 
 use super::AlteredTable;
 
-/// Raises the algorithm to the one with which MySQL changes the converted columns. It depends on the final indexes.
+/// Raises the algorithm to the algorithm with which MySQL changes the converted columns. It depends on the
+/// final indexes.
 pub fn classify_conversions(altered: &mut AlteredTable) {
     for id in std::mem::take(&mut altered.converted_columns) {
         let (Some(old), Some(new)) = (find(&altered.old.columns, id), find(&altered.table.columns, id))
@@ -38,7 +40,8 @@ fn find(columns: &[ColumnInfo], id: ColumnId) -> Option<&ColumnInfo> {
     columns.iter().find(|column| column.id == id)
 }
 
-/// Returns the algorithm of a type change for which InnoDB keeps the stored bytes, or `None` if MySQL copies the table.
+/// Returns the algorithm of a type change for which InnoDB keeps the stored bytes, or `None` if MySQL copies
+/// the table.
 fn for_type_change(from: &FieldType, to: &FieldType, is_indexed: bool) -> Option<DdlAlgorithm> {
     use MysqlType as T;
     if (from.tp, from.unsigned, from.storage_bytes()) != (to.tp, to.unsigned, to.storage_bytes()) {
@@ -64,7 +67,8 @@ fn for_type_change(from: &FieldType, to: &FieldType, is_indexed: bool) -> Option
     is_instant.then_some(DdlAlgorithm::Instant)
 }
 
-/// Returns whether strings are encoded alike in two variants of a type, including the size of their length prefix.
+/// Returns whether strings are encoded alike in two variants of a type, including the size of their length
+/// prefix.
 fn keeps_string_bytes(from: &FieldType, to: &FieldType) -> bool {
     let old = from.collation.charset();
     let new = to.collation.charset();

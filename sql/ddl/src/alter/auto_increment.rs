@@ -1,8 +1,8 @@
 //! The AUTO_INCREMENT counter in ALTER TABLE.
 //!
-//! A table's generated values are at least [`TableInfo::auto_increment`] and above its stored counter. A job's target
-//! only raises that minimum. Lowering it needs the largest stored value, so the job does that under the exclusive lock, in the step
-//! that shows the target.
+//! A table's generated values are at least [`TableInfo::auto_increment`] and above its stored counter. A
+//! job's target only raises that minimum. Lowering it needs the largest stored value, so the job does that
+//! under the exclusive lock, in the step that shows the target.
 
 use bytes::Bytes;
 use rutile_client::ScanOptions;
@@ -30,8 +30,8 @@ pub fn keeps_counter(old: &TableInfo, new: &TableInfo) -> bool {
     column_id(old).is_some() && column_id(old) == column_id(new)
 }
 
-/// Returns the minimum generated value of a rebuilt table. `copied_next` follows its largest copied value. The
-/// values of rows that were deleted before the rebuild are not generated again.
+/// Returns the minimum generated value of a rebuilt table. `copied_next` follows its largest copied value.
+/// The values of rows that were deleted before the rebuild are not generated again.
 ///
 /// # Errors
 ///
@@ -67,8 +67,8 @@ pub async fn requested_lowering(
     Ok((auto_id::next_unused(catalog, old).await? > requested.max(1)).then_some(requested))
 }
 
-/// Returns a table with its counter restarted at `requested`, or just above its largest value. The table must stay locked
-/// against writes until that definition is committed.
+/// Returns a table with its counter restarted at `requested`, or just above its largest value. The table must
+/// stay locked against writes until that definition is committed.
 ///
 /// # Errors
 ///
@@ -81,8 +81,8 @@ pub async fn lowered(table: &TableInfo, requested: u64, ctx: &StatementContext) 
     Ok(lowered)
 }
 
-/// Returns the largest value of the counter that is stored, or 0 if none is positive. It is at one end of an index
-/// that starts with the column, or of one of its shards.
+/// Returns the largest value of the counter that is stored, or 0 if none is positive. It is at one end of an
+/// index that starts with the column, or of one of its shards.
 async fn largest_value(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
     let Some((offset, column)) = table.auto_column() else { return Ok(0) };
     let key = table.indexes.iter().find(|key| key.columns.first().is_some_and(|part| part.offset == offset));

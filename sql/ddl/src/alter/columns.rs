@@ -170,7 +170,8 @@ fn add(
     key_attributes(altered, &built)
 }
 
-/// Adds the CHECK constraints of a column definition. Existing rows must satisfy those that are enforced.
+/// Adds the CHECK constraints of a column definition. Existing rows must satisfy the constraints that are
+/// enforced.
 fn add_checks(altered: &mut AlteredTable, def: &ColumnDef, ctx: &StatementContext) -> Result<()> {
     if def.checks().any(|check| check.enforced) {
         altered.require_rebuild(DdlAlgorithm::Copy);
@@ -178,8 +179,8 @@ fn add_checks(altered: &mut AlteredTable, def: &ColumnDef, ctx: &StatementContex
     def.checks().try_for_each(|check| crate::definition::check::add(&mut altered.table, check, &ctx.eval))
 }
 
-/// Gives TIMESTAMP columns their implicit defaults, which depend on the final order of the columns. Existing rows get the
-/// statement's time in each added column whose default is `CURRENT_TIMESTAMP`.
+/// Gives TIMESTAMP columns their implicit defaults, which depend on the final order of the columns. Existing
+/// rows get the statement's time in each added column whose default is `CURRENT_TIMESTAMP`.
 ///
 /// # Errors
 ///
@@ -334,7 +335,8 @@ fn drop(altered: &mut AlteredTable, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns the added DATE and DATETIME columns in which existing rows get the zero date, for lack of a default.
+/// Returns the added DATE and DATETIME columns in which existing rows get the zero date, for lack of a
+/// default.
 pub fn added_zero_dates<'a>(old: &TableInfo, new: &'a TableInfo) -> Vec<&'a ColumnInfo> {
     let gets_zero_date = |column: &&ColumnInfo| {
         matches!(column.ty.tp, MysqlType::Date | MysqlType::DateTime)
@@ -422,11 +424,12 @@ impl DataEffect {
         if old.is_virtual() != new.is_virtual() {
             return Err(Error::UnsupportedActionOnGeneratedColumn { what: "Changing the STORED status" });
         }
-        // A column that becomes AUTO_INCREMENT gets values in place of NULL and 0, and a counter above the rest.
+        // A column that becomes AUTO_INCREMENT gets values in place of NULL and 0, and a counter above the
+        // rest.
         let gains_counter = new.auto_increment && !old.auto_increment;
         let is_compatible = !gains_counter && keeps_stored_form(old, new, indexed);
         Ok(match (&old.generated, &new.generated) {
-            // The case of a column name does not change the expression, but that of a literal may.
+            // The case of a column name does not change the expression, but the case of a literal may.
             (Some(before), Some(after)) if !before.expr.eq_ignore_ascii_case(&after.expr) => {
                 DataEffect::Recomputed
             }

@@ -1,7 +1,8 @@
 //! `IF EXISTS` and `IF NOT EXISTS` on columns and indexes, which MariaDB and TiDB have but MySQL lacks.
 //!
-//! A condition compares only names. It sees the effects of the earlier actions of its statement, and is evaluated
-//! again after waiting for another schema change, so concurrent statements add or drop an object once.
+//! A condition compares only names. It sees the effects of the earlier actions of its statement, and is
+//! evaluated again after waiting for another schema change, so concurrent statements add or drop an object
+//! once.
 
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -10,7 +11,8 @@ use rutile_parser::ast::{AlterAction, IndexDef, TableConstraint};
 use super::AlteredTable;
 use crate::definition::index::PRIMARY;
 
-/// The outcomes of a statement's conditions, in order. A skipped action has the error that it would have caused.
+/// The outcomes of a statement's conditions, in order. A skipped action has the error that it would have
+/// caused.
 #[derive(Debug, Clone, Default)]
 pub struct Conditions(Vec<Result<()>>);
 

@@ -40,8 +40,8 @@ pub fn remove_index(altered: &mut AlteredTable, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Defines again the indexes on a column that the statement drops and adds under the same name. MySQL matches key parts
-/// by name, so they pass to the new column. This concerns ordinary indexes on columns only.
+/// Defines again the indexes on a column that the statement drops and adds under the same name. MySQL matches
+/// key parts by name, so they pass to the new column. This concerns ordinary indexes on columns only.
 pub fn pass_to_added_columns(altered: &mut AlteredTable, actions: &[AlterAction]) {
     let old = Arc::clone(&altered.old);
     let mut defs = Vec::new();
@@ -100,7 +100,8 @@ pub fn pass_to_added_columns(altered: &mut AlteredTable, actions: &[AlterAction]
     altered.added_indexes = defs;
 }
 
-/// Requires `ALGORITHM=COPY`, as MySQL does, if the clustered index is dropped and no added index replaces it.
+/// Requires `ALGORITHM=COPY`, as MySQL does, if the clustered index is dropped and no added index replaces
+/// it.
 pub fn check_clustered_index(altered: &mut AlteredTable) {
     let old = &altered.old;
     let new = &altered.table;

@@ -1,5 +1,5 @@
-//! Applies the actions of ALTER TABLE to a definition. The result is the target definition of the table, which
-//! `alter_statement` then puts into effect.
+//! Applies the actions of ALTER TABLE to a definition. The result is the target definition of the table,
+//! which `alter_statement` then puts into effect.
 
 pub(crate) mod algorithm;
 pub(crate) mod auto_increment;
@@ -51,7 +51,8 @@ pub struct AlteredTable {
     /// MySQL's reason for copying the table, if it reports one.
     pub copy_reason: Option<&'static str>,
     pub renamed: Option<(String, String)>,
-    /// Whether a column on either side of an existing foreign key is renamed, which MySQL cannot do in a copy.
+    /// Whether a column on either side of an existing foreign key is renamed, which MySQL cannot do in a
+    /// copy.
     pub renames_key_column: bool,
     /// Columns that an action has already referred to.
     pub claimed_columns: Vec<ColumnId>,
@@ -88,8 +89,8 @@ impl AlteredTable {
         has_indexes_not_in(&self.table, &self.old)
     }
 
-    /// Returns whether an empty table is replaced by a new one. That avoids a backfill, and finds out under the exclusive lock
-    /// whether any row would get a zero date.
+    /// Returns whether an empty table is replaced by a new table. The replacement avoids a backfill, and
+    /// finds out under the exclusive lock whether any row would get a zero date.
     pub fn replaces_empty_table(&self) -> bool {
         self.adds_indexes() || !columns::added_zero_dates(&self.old, &self.table).is_empty()
     }
@@ -158,7 +159,8 @@ pub fn alter_table(
             _ => apply(&mut altered, action, ctx)?,
         }
     }
-    // A new CHECK refers to the columns after the statement. ALTER INDEX does not find an index that the statement renames.
+    // A new CHECK refers to the columns after the statement. ALTER INDEX does not find an index that the
+    // statement renames.
     deferred.into_iter().try_for_each(|action| apply(&mut altered, action, ctx))?;
     // CONVERT TO may have replaced it.
     altered.table.collation = collation.unwrap_or(altered.table.collation);
@@ -247,7 +249,7 @@ fn indexes_session_dependent_column(altered: &AlteredTable, ctx: &StatementConte
             .is_ok_and(|offsets| virtual_parts.any(|part| offsets.contains(&part.offset)))
 }
 
-/// Validates the target against foreign keys, under its new name unless that is taken.
+/// Validates the target against foreign keys, under its new name unless the name is taken.
 fn check_foreign_keys(altered: &AlteredTable, context: ForeignKeyContext<'_>) -> Result<()> {
     let old = Some(&*altered.old);
     match &altered.renamed {
@@ -376,8 +378,8 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
     }
 }
 
-/// Returns the table's collation according to the CHARACTER SET and COLLATE options, if there are any. CONVERT TO
-/// overrides them, unless COLLATE follows it.
+/// Returns the table's collation according to the CHARACTER SET and COLLATE options, if there are any.
+/// CONVERT TO overrides them, unless COLLATE follows it.
 fn requested_collation(
     table: &TableInfo,
     actions: &[AlterAction],

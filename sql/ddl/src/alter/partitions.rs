@@ -111,8 +111,8 @@ pub fn apply(altered: &mut AlteredTable, action: &PartitionAction, ctx: &Stateme
     Ok(())
 }
 
-/// Builds new partitions, and marks them as declared by name. Fails with `mismatch` unless they have the same number of
-/// subpartitions as the existing ones.
+/// Builds new partitions, and marks them as declared by name. Fails with `mismatch` unless they have the same
+/// number of subpartitions as the existing partitions.
 fn build_partitions(
     table: &TableInfo,
     partitioning: &mut Partitioning,
@@ -207,7 +207,7 @@ fn reorganize(
     Ok(())
 }
 
-/// Returns the physical positions of the named partitions, or `None` if one does not exist.
+/// Returns the physical positions of the named partitions, or `None` if any of them does not exist.
 pub fn resolve_names(partitioning: &Partitioning, names: &PartitionNames) -> Option<Vec<usize>> {
     let positions = match names {
         PartitionNames::All => (0..partitioning.physical().count()).collect(),
@@ -220,8 +220,9 @@ pub fn resolve_names(partitioning: &Partitioning, names: &PartitionNames) -> Opt
     Some(positions)
 }
 
-/// Validates an altered partitioned table. Unless the statement has a PARTITION BY clause, the columns that the
-/// partitioning names must keep their names. Changing a partitioning column may move rows, so it requires a rebuild.
+/// Validates an altered partitioned table. Unless the statement has a PARTITION BY clause, the columns that
+/// the partitioning names must keep their names. Changing a partitioning column may move rows, so it requires
+/// a rebuild.
 ///
 /// # Errors
 ///

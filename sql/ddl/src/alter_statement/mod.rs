@@ -1,8 +1,8 @@
 //! The execution of ALTER TABLE, CREATE INDEX and DROP INDEX.
 //!
 //! `alter` computes the complete target definition of the table. A `job` then migrates the table to that
-//! definition, independently of the actions: in one step for metadata-only changes, in several online steps, or
-//! by a table rebuild.
+//! definition, independently of the actions: in one step for metadata-only changes, in several online steps,
+//! or by a table rebuild.
 
 mod partitions;
 
@@ -166,7 +166,8 @@ struct JobPlan<'a> {
     lowers_counter: bool,
 }
 
-/// Commits the first step of a job under a metadata lock. From then on, the job's marker in the table is its lock.
+/// Commits the first step of a job under a metadata lock. From then on, the job's marker in the table is its
+/// lock.
 async fn start_job(
     (database, name): (&str, &str),
     JobPlan { altered: planned, rows, lowers_counter }: JobPlan<'_>,
@@ -187,11 +188,13 @@ async fn start_job(
     let parents = added_keys()
         .map(|key| LockRequest::table(case, &key.parent_database, &key.parent, LockMode::SharedUpgradable));
     initial.extend(parents.collect::<BTreeSet<_>>());
-    // MySQL waits for read locks before a change in place, but only after a copy. It copies to check a new foreign key.
+    // MySQL waits for read locks before a change in place, but only after a copy. It copies to check a new
+    // foreign key.
     let copies = planned.algorithm == DdlAlgorithm::Copy
         || ctx.settings.foreign_key_checks && added_keys().next().is_some();
     let online = (!copies).then(|| LockRequest::table(case, database, name, LockMode::OnlineChange));
-    // This saves most statements a second round. One that renames the table usually goes on to an exclusive lock.
+    // This saves most statements a second round. A statement that renames the table usually goes on to an
+    // exclusive lock.
     initial.extend(online.clone().filter(|_| new_name.is_none()));
     let mut requests = Vec::new();
     loop {

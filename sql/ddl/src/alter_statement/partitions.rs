@@ -216,7 +216,7 @@ async fn exchange(
         // Use new IDs, for which no server has cached row IDs.
         table.id = TableId(allocator.next_id());
         new_ids = [table.id, other.id];
-        // Rows may lack the columns that were added later, and hold the values of dropped ones.
+        // Rows may lack the columns that were added later, and hold the values of dropped columns.
         for (column, source) in other.columns.iter_mut().zip(&table.columns) {
             column.origin_default.clone_from(&source.origin_default);
             column.utc_origin_default = source.utc_origin_default;
@@ -317,8 +317,8 @@ fn check_exchangeable(
     }
 }
 
-/// Returns an option in which the physical partition at `position` and `other` differ. The options do not change how
-/// rows are stored, but a MySQL replica would refuse the statement.
+/// Returns an option in which the physical partition at `position` and `other` differ. The options do not
+/// change how rows are stored, but a MySQL replica would refuse the statement.
 fn differing_option(
     table: &TableInfo,
     partitioning: &Partitioning,
@@ -339,8 +339,8 @@ fn differing_option(
     })
 }
 
-/// Checks that all rows of `other` belong in the partition. Rows that lack a column, and would read another value for it
-/// in `table`, are written again with the value that they have now.
+/// Checks that all rows of `other` belong in the partition. Rows that lack a column, and would read another
+/// value for it in `table`, are written again with the value that they have now.
 async fn prepare_rows(
     table: &TableInfo,
     partition: &str,
@@ -374,7 +374,8 @@ async fn prepare_rows(
         if !completed.is_empty() {
             let options = TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() };
             let txn = client.begin(options).await?;
-            // If the metadata lock has been lost, a row may have been written since the scan, with all its columns.
+            // If the metadata lock has been lost, a row may have been written since the scan, with all its
+            // columns.
             let current = txn.batch_get(completed.iter().map(|(key, _, _)| key.clone()).collect()).await?;
             for (key, old, new) in completed {
                 if current.get(&key) == Some(&old) {

@@ -139,7 +139,8 @@ impl<'a> IngestBackfill<'a> {
         IngestBackfill { table, entries, indexes, ts, snapshot, progress, ctx }
     }
 
-    /// Like `fill_distributed`, but returns `None` if the spill files have no room and `splitter` can divide the range.
+    /// Like `fill_distributed`, but returns `None` if the spill files have no room and `splitter` can divide
+    /// the range.
     async fn fill_or_shrink(
         &self,
         job: JobId,

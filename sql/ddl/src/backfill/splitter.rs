@@ -22,13 +22,15 @@ const TARGET_DURATION: Duration = Duration::from_secs(20);
 pub enum RangeSize {
     /// By the duration of the previous range. For work whose cost does not depend on the number of ranges.
     Timed,
-    /// As large as possible. For work in which the output of each range overlaps that of all earlier ones, so that the
-    /// stores must merge them. Timed ranges would shrink when the stores fall behind, which causes still more merging.
+    /// As large as possible. For work in which the output of each range overlaps the output of all earlier
+    /// ranges, so that the stores must merge them. Timed ranges would shrink when the stores fall behind,
+    /// which causes still more merging.
     Largest,
 }
 
 impl RangeSize {
-    /// Returns the number of regions in the range that follows one of `regions` that took `elapsed`.
+    /// Returns the number of regions for the next range, given that the last range had `regions` regions and
+    /// took `elapsed`.
     fn next_regions(self, regions: usize, elapsed: Duration) -> usize {
         match self {
             RangeSize::Timed => {
@@ -52,7 +54,7 @@ pub struct RangeSplitter<'a> {
 }
 
 impl<'a> RangeSplitter<'a> {
-    /// Creates a splitter. Each range must be recorded in `progress` before the next one is requested.
+    /// Creates a splitter. Each range must be recorded in `progress` before the next range is requested.
     pub fn new(
         range: KeyRange,
         size: RangeSize,
@@ -70,7 +72,8 @@ impl<'a> RangeSplitter<'a> {
         }
     }
 
-    /// Limits all later ranges to half of one that was too large. Returns false if that has only one region.
+    /// Limits all later ranges to half the size of `range`, which was too large. Returns false if `range` has
+    /// only one region.
     ///
     /// # Errors
     ///

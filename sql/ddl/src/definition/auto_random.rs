@@ -1,7 +1,8 @@
 //! The rules for [AUTO_RANDOM](AutoRandom) columns and their table options, which are TiDB's.
 //!
-//! No generated value may be stored already. A change of the layout must therefore leave the counter above the counter's
-//! part of all stored values: it may take high bits that the counter has not reached, but not give it any.
+//! No generated value may be stored already. A change of the layout must therefore leave the counter above
+//! the counter's part of all stored values: it may take high bits that the counter has not reached, but not
+//! give it any.
 
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ColumnDef, ColumnOption, TableOption};
@@ -62,7 +63,8 @@ pub fn apply_attribute(def: &ColumnDef, column: &mut ColumnInfo) -> Result<()> {
 ///
 /// # Errors
 ///
-/// Returns `InvalidAutoRandom` if the column is misplaced or may not change in this way, or an option does not apply.
+/// Returns `InvalidAutoRandom` if the column is misplaced or may not change in this way, or an option does
+/// not apply.
 pub fn check<'o>(
     table: &TableInfo,
     old: Option<&TableInfo>,

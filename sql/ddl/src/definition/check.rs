@@ -11,8 +11,8 @@ use rutile_schema::model::{CheckInfo, ColumnInfo, TableInfo};
 
 use super::expression;
 
-/// Validates the constraints of CREATE TABLE from its text and the columns of its query. MySQL does so before it looks
-/// for an existing table.
+/// Validates the constraints of CREATE TABLE from its text and the columns of its query. MySQL does so before
+/// it looks for an existing table.
 ///
 /// # Errors
 ///
@@ -56,7 +56,8 @@ fn validate_expr(name: &str, expr: &ast::Expr) -> Result<()> {
 ///
 /// # Errors
 ///
-/// Fails if the name is a duplicate (3822), a column is unknown, or the expression is not allowed (3814 to 3818).
+/// Fails if the name is a duplicate (3822), a column is unknown, or the expression is not allowed (3814 to
+/// 3818).
 pub fn add(table: &mut TableInfo, def: ast::CheckDef<'_>, ctx: &EvalContext) -> Result<()> {
     // Each constraint is compared with the earlier ones.
     checkpoint(table.checks.len());

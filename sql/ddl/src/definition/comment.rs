@@ -1,5 +1,5 @@
-//! Length limits for table, column, index and partition comments. An overlong comment is an error in strict mode and is
-//! truncated otherwise.
+//! Length limits for table, column, index and partition comments. An overlong comment is an error in strict
+//! mode and is truncated otherwise.
 
 use std::sync::Arc;
 

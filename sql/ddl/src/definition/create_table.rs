@@ -188,8 +188,8 @@ pub fn check_table_name(name: &str) -> Result<()> {
     check_name_characters(name)
 }
 
-/// Checks that MySQL can store the name of a database, table or view. A replica would replace a character beyond U+FFFF
-/// with `?`, and stop at the first event that names the object.
+/// Checks that MySQL can store the name of a database, table or view. A replica would replace a character
+/// beyond U+FFFF with `?`, and stop at the first event that names the object.
 pub(crate) fn check_name_characters(name: &str) -> Result<()> {
     if name.chars().any(|character| character > '\u{FFFF}') {
         return Err(Error::not_supported(

@@ -217,8 +217,9 @@ pub fn stored_text(expr: &ast::Expr, source: &str, ctx: &EvalContext) -> String 
     text
 }
 
-/// If `part` is a TIMESTAMP literal with an offset, replaces it in the canonical `text` of a definition with the local time of
-/// the defining session, as MySQL does. Each session that uses the definition would otherwise convert it to its own.
+/// If `part` is a TIMESTAMP literal with an offset, replaces it in the canonical `text` of a definition with
+/// the local time of the defining session, as MySQL does. Each session that uses the definition would
+/// otherwise convert it to its own.
 pub fn localize_literal(text: &mut String, part: &ast::Expr, ctx: &EvalContext) {
     if let E::Literal(ast::Literal::Temporal { kind: ast::TemporalKind::Timestamp, value }, _) = part
         && parse_datetime(value, DateRules::fuzzy()).is_some_and(|parsed| parsed.offset.is_some())

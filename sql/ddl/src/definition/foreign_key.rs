@@ -70,8 +70,8 @@ impl ForeignKeyDef {
         })
     }
 
-    /// Qualifies the parent of a key that is added while its table is renamed `from` one database and name `to` another.
-    /// As in MySQL, the default is the new database, and the new name means the table itself.
+    /// Qualifies the parent of a key that is added while its table is renamed `from` one database and name
+    /// `to` another. As in MySQL, the default is the new database, and the new name means the table itself.
     pub fn qualify_for_rename(&mut self, from: (&str, &str), to: (&str, &str), case: NameCase) {
         let parent = &mut self.reference.table;
         let written = (parent.schema.as_deref().unwrap_or(to.0), parent.name.as_str());
@@ -128,13 +128,13 @@ impl<'a> ForeignKeyContext<'a> {
     }
 }
 
-/// Adds foreign keys in `state` and their implicit indexes. The indexes come first, because a key may refer to that of
-/// another.
+/// Adds foreign keys in `state` and their implicit indexes. The indexes come first, because a key may refer
+/// to that of another.
 ///
 /// # Errors
 ///
-/// Fails if an index is invalid, a name is taken, a column or a parent is missing, or a key is incompatible with either
-/// table.
+/// Fails if an index is invalid, a name is taken, a column or a parent is missing, or a key is incompatible
+/// with either table.
 pub fn add(
     definitions: &[ForeignKeyDef],
     table: &mut TableInfo,
@@ -325,7 +325,8 @@ fn check_name_length(name: &str) -> Result<()> {
     }
 }
 
-/// Checks that the name of a key of `table` is unique within the database. `siblings` are the table's other keys.
+/// Checks that the name of a key of `table` is unique within the database. `siblings` are the table's other
+/// keys.
 fn check_name_unique<'n>(
     name: &str,
     mut siblings: impl Iterator<Item = &'n str>,
@@ -440,8 +441,9 @@ fn incompatible(key: &ForeignKeyInfo, child: &ColumnInfo, parent: &ColumnInfo) -
     Error::IncompatibleReference { column, referenced, name: key.name.clone() }
 }
 
-/// Returns whether a column may refer to another. Without `checks`, related tables can be converted to another character
-/// set one at a time, and a dump may have ENUM or SET columns of different sizes, which earlier releases accepted.
+/// Returns whether a column may refer to another. Without `checks`, related tables can be converted to
+/// another character set one at a time, and a dump may have ENUM or SET columns of different sizes, which
+/// earlier releases accepted.
 fn is_compatible(child: &FieldType, parent: &FieldType, checks: bool) -> bool {
     if child.is_string() && parent.is_string() {
         return child.collation == parent.collation
@@ -472,8 +474,8 @@ fn index_for(def: &ForeignKeyDef, table: &TableInfo) -> IndexDef {
     }
 }
 
-/// Adds an implicit index for a key, unless an existing index supports it. As in MySQL, the new index replaces the
-/// implicit indexes on a prefix of its columns.
+/// Adds an implicit index for a key, unless an existing index supports it. As in MySQL, the new index
+/// replaces the implicit indexes on a prefix of its columns.
 fn update_implicit_indexes(def: &ForeignKeyDef, table: &mut TableInfo) -> Result<()> {
     let offsets: Vec<usize> = def.columns.iter().filter_map(|name| table.column_offset(name)).collect();
     let columns: Vec<ColumnId> = offsets.iter().map(|offset| table.columns[*offset].id).collect();
@@ -489,8 +491,8 @@ fn update_implicit_indexes(def: &ForeignKeyDef, table: &mut TableInfo) -> Result
     Ok(())
 }
 
-/// Names the implicit index on the columns of a new key after that key, even if it was created for an earlier one.
-/// MySQL drops such an index and creates another, so migrations refer to it by the new name.
+/// Names the implicit index on the columns of a new key after that key, even if it was created for an earlier
+/// one. MySQL drops such an index and creates another, so migrations refer to it by the new name.
 fn rename_implicit_index(def: &ForeignKeyDef, offsets: &[usize], table: &mut TableInfo) {
     let is_implicit =
         |index: &Arc<IndexInfo>| index.generated && index.columns.iter().map(|part| &part.offset).eq(offsets);
@@ -529,7 +531,8 @@ pub fn bump_versions(tables: &[TableId], schema: &InfoSchema) -> Vec<CatalogChan
     existing.map(|(database, table)| CatalogChange::PutTable(database.id, Arc::clone(table))).collect()
 }
 
-/// Returns the changes that add a table to the context's database and make it known to its parents and children.
+/// Returns the changes that add a table to the context's database and make it known to its parents and
+/// children.
 ///
 /// # Errors
 ///
@@ -546,13 +549,13 @@ pub fn for_new_table(
     Ok(changes)
 }
 
-/// Validates a new, changed or renamed table against its own foreign keys and those that reference it. `old` is `None` when
-/// the table is created; `to` is its new database.
+/// Validates a new, changed or renamed table against its own foreign keys and those that reference it. `old`
+/// is `None` when the table is created; `to` is its new database.
 ///
 /// # Errors
 ///
-/// Fails if the change removes or alters a column or index that a foreign key needs, if a key's new name is invalid, or if
-/// the table does not suit a key that already refers to its new name.
+/// Fails if the change removes or alters a column or index that a foreign key needs, if a key's new name is
+/// invalid, or if the table does not suit a key that already refers to its new name.
 pub fn check(
     old: Option<&TableInfo>,
     new: &TableInfo,
@@ -595,8 +598,8 @@ pub fn check(
     Ok(())
 }
 
-/// Checks an existing key against the old and new definitions of its child and parent. A rule that the key has already
-/// broken does not prevent the change.
+/// Checks an existing key against the old and new definitions of its child and parent. A rule that the key
+/// has already broken does not prevent the change.
 fn check_kept_key(
     key: &ForeignKeyInfo,
     [old_child, new_child]: [&TableInfo; 2],
@@ -648,8 +651,8 @@ fn check_renamed_keys(
     Ok(())
 }
 
-/// Propagates the new names of a table and its columns to its own foreign keys, and returns the changes that update them in
-/// child tables. The arguments are those of [`check`].
+/// Propagates the new names of a table and its columns to its own foreign keys, and returns the changes that
+/// update them in child tables. The arguments are those of [`check`].
 ///
 /// # Errors
 ///
@@ -744,7 +747,8 @@ fn rename_constraints(old: &TableInfo, new: &mut TableInfo, to: &str, context: F
     }
 }
 
-/// Checks that the definition of another table still suits a key of a table that is cloned or returns from the recycle bin.
+/// Checks that the definition of another table still suits a key of a table that is cloned or returns from
+/// the recycle bin.
 ///
 /// # Errors
 ///

@@ -27,8 +27,8 @@ pub fn is_on(ctx: &StatementContext, variable: &str) -> bool {
     matches!(value, Ok((Datum::Int(1) | Datum::UInt(1), _)))
 }
 
-/// Adds the `my_row_id` column to the statement if the feature is on, and the table has no primary key and names no other
-/// engine than InnoDB. `selected` holds the columns of its query.
+/// Adds the `my_row_id` column to the statement if the feature is on, and the table has no primary key and
+/// names no other engine than InnoDB. `selected` holds the columns of its query.
 ///
 /// # Errors
 ///
@@ -75,7 +75,8 @@ pub fn with_key<'c>(
     Ok(Cow::Owned(create))
 }
 
-/// Checks that the copy that CREATE TABLE … LIKE makes has a primary key if one is required. It gets no generated one.
+/// Checks that the copy that CREATE TABLE … LIKE makes has a primary key if one is required. It gets no
+/// generated one.
 ///
 /// # Errors
 ///

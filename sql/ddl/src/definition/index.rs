@@ -134,8 +134,8 @@ pub fn shorten_parts(def: &mut IndexDef, columns: &[ColumnInfo], ctx: &Statement
     }
 }
 
-/// Returns the prefix length for a part of a non-unique index: `length`, unless it is too long and the SQL mode is
-/// not strict.
+/// Returns the prefix length for a part of a non-unique index: `length`, unless it is too long and the SQL
+/// mode is not strict.
 fn shortened(column: &ColumnInfo, length: Option<u64>, ctx: &StatementContext) -> Option<u64> {
     let ty = &column.ty;
     if ctx.eval.sql_mode.is_strict() || column.hidden || !ty.is_string() || ty.is_geometry() {
@@ -244,8 +244,8 @@ pub fn part_bytes(column: &ColumnInfo, prefix: Option<u32>) -> usize {
 }
 
 /// Sorts indexes as MySQL does: primary, unique on NOT NULL columns, other unique, the rest, FULLTEXT. Within
-/// each class, unique indexes without prefixes come first, then indexes without virtual columns, then definition
-/// order.
+/// each class, unique indexes without prefixes come first, then indexes without virtual columns, then
+/// definition order.
 pub fn sort(indexes: &mut [std::sync::Arc<IndexInfo>], columns: &[ColumnInfo]) {
     indexes.sort_by_key(|index| {
         let any = |test: &dyn Fn(&IndexColumnInfo) -> bool| index.columns.iter().any(test);

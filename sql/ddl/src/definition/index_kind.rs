@@ -1,4 +1,5 @@
-//! Definitions of FULLTEXT, SPATIAL and VECTOR indexes: their options, and the columns and tables that allow them.
+//! Definitions of FULLTEXT, SPATIAL and VECTOR indexes: their options, and the columns and tables that allow
+//! them.
 
 use std::sync::Arc;
 
@@ -60,12 +61,13 @@ pub fn declared(def: &IndexDef, has_geometry: bool) -> Result<IndexKind> {
     Ok(kind)
 }
 
-/// Validates the indexes of a definition against its columns, and completes the options of those that `old` does
-/// not have.
+/// Validates the indexes of a definition against its columns, and completes the options of those that `old`
+/// does not have.
 ///
 /// # Errors
 ///
-/// Fails if a column is not allowed in one of its indexes, or its SRID attribute changes under a SPATIAL index.
+/// Fails if a column is not allowed in one of its indexes, or its SRID attribute changes under a SPATIAL
+/// index.
 pub fn prepare_new(table: &mut TableInfo, old: Option<&TableInfo>, ctx: &StatementContext) -> Result<()> {
     let columns = &table.columns;
     for index in &mut table.indexes {
@@ -112,8 +114,8 @@ fn apply_text_settings(options: &mut FullTextOptions, ctx: &StatementContext) ->
     Ok(())
 }
 
-/// Checks the column and the index by which InnoDB would identify the documents of a FULLTEXT index. They have no
-/// other meaning here.
+/// Checks the column and the index by which InnoDB would identify the documents of a FULLTEXT index. They
+/// have no other meaning here.
 fn check_document_id(table: &TableInfo) -> Result<()> {
     const COLUMN: &str = "FTS_DOC_ID";
     let has_full_text = table.indexes.iter().any(|index| matches!(index.kind, IndexKind::FullText(_)));

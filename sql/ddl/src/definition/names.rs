@@ -1,4 +1,5 @@
-//! Names that differ here, but are the same name in MySQL's data dictionary. A MySQL replica would stop at the second one.
+//! Names that differ here, but are the same name in MySQL's data dictionary. A MySQL replica would stop at
+//! the second one.
 //!
 //! Only new names are checked, so a table that already has such a pair can still be altered.
 
@@ -8,7 +9,8 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{Program, VariableKind};
 use rutile_schema::model::{TableInfo, collated_name, folded_name};
 
-/// Checks the names of a table's columns, indexes and CHECK constraints. `old` is the table before an ALTER TABLE.
+/// Checks the names of a table's columns, indexes and CHECK constraints. `old` is the table before an ALTER
+/// TABLE.
 ///
 /// # Errors
 ///
@@ -42,8 +44,8 @@ pub fn check_partitions(table: &TableInfo, old: Option<&TableInfo>) -> Result<()
     }
 }
 
-/// Checks the names of a new program's parameters, variables, cursors and conditions. MySQL would refuse two such names in
-/// one block, and take one for the other in nested blocks.
+/// Checks the names of a new program's parameters, variables, cursors and conditions. MySQL would refuse two
+/// such names in one block, and take one for the other in nested blocks.
 ///
 /// # Errors
 ///

@@ -89,8 +89,8 @@ pub fn set_partitioning(
     Ok(())
 }
 
-/// Fails with `error`, which is only a warning while `foreign_key_checks` is off. Every dump turns it off, and dumps
-/// of earlier releases can contain such definitions.
+/// Fails with `error`, which is only a warning while `foreign_key_checks` is off. Every dump turns it off,
+/// and dumps of earlier releases can contain such definitions.
 fn refuse_unless_restoring(error: Error, ctx: &StatementContext) -> Result<()> {
     if ctx.settings.foreign_key_checks {
         return Err(error);
@@ -179,7 +179,8 @@ fn with_options(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementConte
     Ok(info)
 }
 
-/// Checks that a partition has the engine of its table. Without NO_ENGINE_SUBSTITUTION, an unknown engine means that one.
+/// Checks that a partition has the engine of its table. Without NO_ENGINE_SUBSTITUTION, an unknown engine
+/// means that one.
 fn check_engine(table: &TableInfo, name: &str, ctx: &StatementContext) -> Result<()> {
     match engine::canonical_name(name) {
         Some(known) if known == table.engine() => Ok(()),

@@ -1,5 +1,5 @@
-//! Validation of partitioning expressions, which must give every server the same integer for a row (MySQL manual,
-//! "Partitioning Limitations Relating to Functions").
+//! Validation of partitioning expressions, which must give every server the same integer for a row (MySQL
+//! manual, "Partitioning Limitations Relating to Functions").
 
 use rutile_expr::Expr;
 use rutile_types::MysqlType;
@@ -29,8 +29,8 @@ const TIME: Argument = Argument::Column(&[MysqlType::Time, MysqlType::DateTime])
 ///
 /// # Errors
 ///
-/// Returns error 1064 if the expression depends on more than the row, and 1564 for any other construct that is not
-/// allowed.
+/// Returns error 1064 if the expression depends on more than the row, and 1564 for any other construct that
+/// is not allowed.
 pub fn check_syntax(expr: &ast::Expr, text: &str) -> Result<()> {
     if expression::has_variable(expr) || expression::has_subquery(expr) || expr.any(&mut is_volatile_call) {
         let reason = Error::WrongExprInPartitionFunc.to_string();
@@ -66,8 +66,8 @@ pub fn has_valid_arguments(table: &TableInfo, expr: &ast::Expr) -> bool {
 ///
 /// # Errors
 ///
-/// Returns error 1659 for a column of another type, 1486 for a constant or zone-dependent expression, and 1491 for a
-/// result of another type.
+/// Returns error 1659 for a column of another type, 1486 for a constant or zone-dependent expression, and
+/// 1491 for a result of another type.
 pub fn check_bound(table: &TableInfo, expr: &Expr) -> Result<()> {
     let is_integer = expr.field_type().family() == Family::Int;
     match expr {

@@ -125,7 +125,8 @@ pub fn default_engine(temporary: bool, ctx: &StatementContext) -> Result<TableOp
     Ok(TableOption::Engine(engine.as_str().unwrap_or(engine::INNODB).to_owned()))
 }
 
-/// Returns the option that records `innodb_default_row_format` in a new table, unless the variable has its default.
+/// Returns the option that records `innodb_default_row_format` in a new table, unless the variable has its
+/// default.
 pub fn default_row_format(ctx: &StatementContext) -> Option<(String, String)> {
     let (format, _) =
         ctx.environment.variable(Some(VariableScope::Global), "innodb_default_row_format").ok()?;

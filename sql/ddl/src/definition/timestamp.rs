@@ -1,5 +1,5 @@
-//! The implicit defaults of `TIMESTAMP NOT NULL` columns while `explicit_defaults_for_timestamp` is off. See "Automatic
-//! Initialization and Updating for TIMESTAMP and DATETIME" in the MySQL manual.
+//! The implicit defaults of `TIMESTAMP NOT NULL` columns while `explicit_defaults_for_timestamp` is off. See
+//! "Automatic Initialization and Updating for TIMESTAMP and DATETIME" in the MySQL manual.
 
 use rutile_expr::EvalContext;
 use rutile_types::SqlMode;
@@ -18,9 +18,9 @@ pub enum Origin {
     Selected,
 }
 
-/// Completes the columns that have no default. The table's first TIMESTAMP gets `DEFAULT CURRENT_TIMESTAMP` and `ON UPDATE
-/// CURRENT_TIMESTAMP` if it has neither, and the others default to zero. As in MySQL, only declared columns get the default,
-/// but a kept one also gets `ON UPDATE`.
+/// Completes the columns that have no default. The table's first TIMESTAMP gets `DEFAULT CURRENT_TIMESTAMP`
+/// and `ON UPDATE CURRENT_TIMESTAMP` if it has neither, and the others default to zero. As in MySQL, only
+/// declared columns get the default, but a kept column also gets `ON UPDATE`.
 ///
 /// # Errors
 ///

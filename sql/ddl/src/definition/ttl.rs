@@ -6,8 +6,8 @@ use rutile_parser::ast::TableOption;
 use rutile_parser::extension::Extension;
 use rutile_schema::model::{ColumnDefault, ColumnInfo, InfoSchema, TableInfo, TtlInfo};
 
-/// Applies the options to a table that has its final columns, and checks its TTL column. `old` is the table before
-/// ALTER TABLE.
+/// Applies the options to a table that has its final columns, and checks its TTL column. `old` is the table
+/// before ALTER TABLE.
 ///
 /// # Errors
 ///
@@ -79,9 +79,11 @@ pub fn check_new_name(table: &TableInfo, database: &str, name: &str, schema: &In
     Ok(())
 }
 
-/// Checks that the account may make rows expire, if the definition `new` does so. `old` is the table before ALTER TABLE.
+/// Checks that the account may make rows expire, if the definition `new` makes rows expire. `old` is the
+/// table before ALTER TABLE.
 ///
-/// The expiry job runs without an account and fires no triggers, so the privileges for its deletions are checked here.
+/// The expiry job runs without an account and fires no triggers, so the privileges for its deletions are
+/// checked here.
 ///
 /// # Errors
 ///
@@ -117,7 +119,8 @@ pub fn authorize(
     Ok(())
 }
 
-/// Returns whether the TTL column of `old` certainly has the same values in `new`, for existing and for future rows.
+/// Returns whether the TTL column of `old` certainly has the same values in `new`, for existing and for
+/// future rows.
 fn keeps_times(old: &TableInfo, new: &TableInfo) -> bool {
     let Some((_, column)) = old.ttl_column() else { return false };
     let is_kept = |before: &ColumnInfo| new.columns.iter().any(|after| after == before);

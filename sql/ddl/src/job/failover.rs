@@ -27,8 +27,8 @@ use rutile_schema::model::{CatalogChange, TableChange, TableId, TableInfo, Table
 const TICK: Duration = Duration::from_millis(250);
 /// Number of ticks between prunings of the job history.
 const PRUNE_TICKS: u32 = 60;
-/// Number of ticks after which a pruning also visits the IDs that earlier ones have passed. A job that was pruned
-/// while it was queued is written there again.
+/// Number of ticks after which a pruning also visits the IDs that earlier prunings have passed. A job that
+/// was pruned while it was queued is written there again.
 const FULL_PRUNE_TICKS: u32 = 40 * PRUNE_TICKS;
 /// A job of this server that has not been running for this long was abandoned, rather than just created.
 const START_GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -177,8 +177,8 @@ async fn adopt(table: TableId, change: TableChange, host: &JobHost) -> Result<()
     Ok(())
 }
 
-/// Deletes the oldest finished jobs, and cancels queued jobs whose server has died. It starts at `first`, so that it
-/// does not scan the deleted records again, and returns the oldest job that remains.
+/// Deletes the oldest finished jobs, and cancels queued jobs whose server has died. It starts at `first`, so
+/// that it does not scan the deleted records again, and returns the oldest job that remains.
 async fn prune_history(host: &JobHost, first: JobId) -> Result<JobId> {
     let client = host.catalog.client();
     let snapshot = client.snapshot(Timestamp::MAX);

@@ -87,7 +87,8 @@ impl TableSize {
     }
 }
 
-/// Creates the job of an ALTER TABLE. `queued` is the job's record if it had to wait. `rebuild` is the table's size class if it must be rebuilt.
+/// Creates the job of an ALTER TABLE. `queued` is the job's record if it had to wait. `rebuild` is the
+/// table's size class if it must be rebuilt.
 ///
 /// # Errors
 ///
@@ -144,8 +145,8 @@ pub fn create(
     Ok(job)
 }
 
-/// Returns the stage to which the first step of a new job leads. That step completes a metadata-only change, unless the job
-/// lowers the AUTO_INCREMENT counter, which only its runner can do.
+/// Returns the stage to which the first step of a new job leads. That step completes a metadata-only change,
+/// unless the job lowers the AUTO_INCREMENT counter, which only its runner can do.
 ///
 /// # Errors
 ///
@@ -161,13 +162,14 @@ fn locks_for_next_step(job: &DdlJob, schema: &InfoSchema) -> Vec<LockRequest> {
     job.work.as_deref().map_or_else(Vec::new, |work| locks_for_step(job, stages::next(work), schema))
 }
 
-/// Returns the metadata locks under which a job moves to stage `to`. Only the step that shows the target has any.
+/// Returns the metadata locks under which a job moves to stage `to`. Only the step that shows the target has
+/// any.
 pub fn locks_for_step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Vec<LockRequest> {
     let Some(work) = job.work.as_deref() else { return Vec::new() };
     if stages::shows_target(work, work.stage) == stages::shows_target(work, to) {
         return Vec::new();
     }
-    // Related tables refer to this one, and to its columns, by name.
+    // Related tables refer to this table, and to its columns, by name.
     let is_renamed =
         |old: &ColumnInfo| work.target.columns.iter().any(|new| new.id == old.id && new.name != old.name);
     let keeps_names = job.database == work.database
@@ -181,8 +183,8 @@ pub fn locks_for_step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Vec<Lo
     vec![LockRequest::table(schema.name_case(), &job.database, &work.old.name, mode)]
 }
 
-/// Appends a finished job record and the binary log entry to the changes of a single-step statement. A statement
-/// without changes gets neither.
+/// Appends a finished job record and the binary log entry to the changes of a single-step statement. A
+/// statement without changes gets neither.
 pub fn with_history(
     mut changes: Vec<CatalogChange>,
     kind: &str,
@@ -330,7 +332,8 @@ pub async fn wait_for_remote(id: JobId, ctx: &StatementContext, catalog: &Catalo
             Err(error) if is_outage(&error) => {}
             Err(error) => return Err(error),
             Ok(Some(job)) if !job.state.is_finished() => {
-                // A resumed job does not share the locks of LOCK TABLES, so it and this session would wait for each other.
+                // A resumed job does not share the locks of LOCK TABLES, so it and this session would wait
+                // for each other.
                 let is_held = |LockRequest { key, .. }| {
                     let request = LockRequest { key, mode: LockMode::Shared };
                     ctx.locks.as_ref().is_some_and(|locks| locks.owner().holds(&request))

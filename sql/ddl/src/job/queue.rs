@@ -52,7 +52,8 @@ impl<'a> QueueEntry<'a> {
         self.job.lock().clone()
     }
 
-    /// Waits until no change to the table is in progress. Unlike a request for a lock, this blocks no other statement.
+    /// Waits until no change to the table is in progress. Unlike a request for a lock, this blocks no other
+    /// statement.
     ///
     /// # Errors
     ///

@@ -38,7 +38,8 @@ use crate::rebuild::online::OnlineRebuild;
 use crate::rebuild::{Copier, online};
 use crate::{backfill, locks, rebuild};
 
-/// Number of server failures without progress after which a job is rolled back, or paused if it no longer can be.
+/// Number of server failures without progress after which a job is rolled back, or paused if it no longer can
+/// be.
 pub const INTERRUPTIONS_MAX: u32 = 5;
 /// Backoff before retrying a step that must eventually succeed.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
@@ -76,8 +77,8 @@ pub struct Runner {
     online_rebuild: Option<OnlineRebuild>,
     /// The number of rows in a rebuild's complete copy.
     copied_rows: Option<u64>,
-    /// The value to which the AUTO_INCREMENT counter is lowered when the target is shown. It is not in the job record, so a job
-    /// that is taken over leaves the counter higher, which does no harm.
+    /// The value to which the AUTO_INCREMENT counter is lowered when the target is shown. It is not in the
+    /// job record, so a job that is taken over leaves the counter higher, which does no harm.
     lowered_counter: Option<u64>,
     withdrawals: Withdrawals,
 }
@@ -268,8 +269,8 @@ impl Runner {
         }
     }
 
-    /// Moves on from a stage whose rows have been processed, and returns the new stage. That is `Copying` again if a
-    /// rebuild has had to make way for a transaction.
+    /// Moves on from a stage whose rows have been processed, and returns the new stage. The new stage is
+    /// `Copying` again if a rebuild has had to make way for a transaction.
     async fn leave_stage(&mut self) -> Result<JobStage> {
         let work = self.work()?;
         let to = stages::next(&work);
@@ -288,13 +289,15 @@ impl Runner {
         Ok(to)
     }
 
-    /// Returns whether the job blocks writers, and could let them continue without having to copy many rows again.
+    /// Returns whether the job blocks writers, and could let them continue without having to copy many rows
+    /// again.
     fn can_unblock_writers(&self, work: &JobWork) -> bool {
         let has_copied_few = self.copied_rows.is_none_or(|rows| rows < ONLINE_REBUILD_ROWS_MIN as u64);
         work.stage == JobStage::Frozen && (self.online_rebuild.is_some() || has_copied_few)
     }
 
-    /// Gives up an attempt to get the table for itself, and waits until the transactions that use it now have ended.
+    /// Gives up an attempt to get the table for itself, and waits until the transactions that use it now have
+    /// ended.
     async fn withdraw(&mut self) -> Result<()> {
         let work = self.work()?;
         let pause = self.withdrawals.attempt_timeout(&work);
@@ -302,20 +305,21 @@ impl Runner {
         if self.withdrawals.time_left(&work).is_zero() {
             return Err(Error::LockWaitTimeout);
         }
-        // Even a repeated stage is a new version, which tells those transactions from later ones.
+        // Even a repeated stage is a new version, which tells those transactions from later transactions.
         self.step(if self.can_unblock_writers(&work) { JobStage::Copying } else { work.stage }).await?;
         let started = Instant::now();
         self.wait().await?;
         let for_transactions = started.elapsed();
-        // The lock may be held without a transaction, by HANDLER for example. The next attempt notices a request to stop.
+        // The lock may be held without a transaction, by HANDLER for example. The next attempt notices a
+        // request to stop.
         let stopped = self.progress.wait_until(|reason| reason.is_some());
         tokio::time::timeout(pause.saturating_sub(for_transactions), stopped).await.ok();
         self.withdrawals.add_pause(started.elapsed(), for_transactions);
         Ok(())
     }
 
-    /// Takes a step under the metadata locks that it needs. Returns `false` if it has given up waiting for them, and must be
-    /// tried again.
+    /// Takes a step under the metadata locks that it needs. Returns `false` if it has given up waiting for
+    /// them, and must be tried again.
     async fn try_step(&mut self, to: JobStage) -> Result<bool> {
         let catalog = Arc::clone(&self.host.catalog);
         if locks_for_step(&self.job, to, &catalog.snapshot()).is_empty() {
@@ -408,8 +412,9 @@ impl Runner {
         }
     }
 
-    /// Checks a rebuild's copy against the foreign keys that it adds, and returns the number of checked rows. The keys are
-    /// not enforced before the copy replaces the table, so their parents stay locked against writes in `set`.
+    /// Checks a rebuild's copy against the foreign keys that it adds, and returns the number of checked rows.
+    /// The keys are not enforced before the copy replaces the table, so their parents stay locked against
+    /// writes in `set`.
     async fn validate_copy(&self, work: &JobWork, set: &LockSet, attempt_timeout: Duration) -> Result<u64> {
         let keys = stages::added_keys(work);
         if keys.is_empty() || !work.settings.foreign_key_checks {
@@ -436,8 +441,8 @@ impl Runner {
         validate::validate_foreign_keys(work.target.id, &schema, &ProgressTracker::default(), &ctx).await
     }
 
-    /// Returns the error for a row that violates an added foreign key, as soon as the older writers have ended. The
-    /// job then fails without waiting for the older readers too, as in MySQL.
+    /// Returns the error for a row that violates an added foreign key, as soon as the older writers have
+    /// ended. The job then fails without waiting for the older readers too, as in MySQL.
     async fn find_orphan(&self) -> Option<Error> {
         let work = self.work().ok().filter(|work| stages::can_validate_early(work))?;
         let scratch = ProgressTracker::default();
@@ -608,7 +613,8 @@ impl Runner {
         self.step_with(self.job.clone(), to).await
     }
 
-    /// Takes a step with `job`, an edited copy of the runner's that is kept only if the step commits.
+    /// Takes a step with `job`, an edited copy of the runner's job record. The copy is kept only if the step
+    /// commits.
     async fn step_with(&mut self, job: DdlJob, to: JobStage) -> Result<()> {
         let (rows, _) = self.progress.rows();
         let job = DdlJob { rows_done: rows.max(job.rows_done), ..job };
@@ -742,8 +748,8 @@ impl Runner {
     }
 }
 
-/// Checks that the rows of a rebuilt table can get the values of its added columns. The statement has checked that too, unless
-/// the table was still empty.
+/// Checks that the rows of a rebuilt table can get the values of its added columns. The statement has checked
+/// that too, unless the table was still empty.
 fn check_added_columns(work: &JobWork, ctx: &StatementContext) -> Result<()> {
     // In other modes, this would only repeat the statement's warnings.
     if ctx.eval.sql_mode.is_strict() {

@@ -1,9 +1,9 @@
 //! The stages of an online schema change, following F1 (Rae et al., VLDB 2013). Each stage has a table
-//! definition that is compatible with those of its adjacent stages.
+//! definition that is compatible with the definitions of the adjacent stages.
 //!
-//! **Invariant:** a job has one point of no return, the step that [shows the target](shows_target). Before it, clients
-//! see the old definition, write complete rows under it, and the job can be rolled back without a trace. After it, the job
-//! only moves forward.
+//! **Invariant:** a job has one point of no return, the step that [shows the target](shows_target). Before
+//! it, clients see the old definition, write complete rows under it, and the job can be rolled back without a
+//! trace. After it, the job only moves forward.
 //!
 //! All functions are pure, so every server derives the same stages from a job record.
 
@@ -26,16 +26,19 @@ const IN_PLACE: [JobStage; 7] = [
 /// The treatment of the transactions that use the old definition, in the step that shows the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Switch {
-    /// They continue, because they can neither misread nor damage the rows that others write with the target.
+    /// The open transactions continue, because they can neither misread nor damage the rows that others write
+    /// with the target.
     Online,
-    /// They must end first, and new ones queue behind the step as in MySQL. They could misread a column that gets a wider
-    /// type, for example, or cascade along a dropped foreign key. They would also generate values below a raised
-    /// `AUTO_INCREMENT`, and delete rows that no longer expire.
+    /// The open transactions must end first, and new transactions queue behind the step as in MySQL. They
+    /// could misread a column that gets a wider type, for example, or cascade along a dropped foreign key.
+    /// They would also generate values below a raised `AUTO_INCREMENT`, and delete rows that no longer
+    /// expire.
     Queued,
-    /// They must end first, because rows that are written with the target would be incomplete to them: a dropped column
-    /// would have no value, or a dropped unique key would have duplicates. The step makes way for all other statements.
+    /// The open transactions must end first, because rows that are written with the target would be
+    /// incomplete to them: a dropped column would have no value, or a dropped unique key would have
+    /// duplicates. The step makes way for all other statements.
     WhenIdle,
-    /// They must end first, because their row locks are on the keys of the old table IDs.
+    /// The open transactions must end first, because their row locks are on the keys of the old table IDs.
     NewIds,
 }
 
@@ -76,7 +79,7 @@ pub fn switch(work: &JobWork) -> Switch {
     }
 }
 
-/// Returns the stage that follows the current one.
+/// Returns the stage that follows the current stage.
 pub fn next(work: &JobWork) -> JobStage {
     if work.rebuild {
         return match work.stage {
@@ -93,7 +96,8 @@ pub fn next(work: &JobWork) -> JobStage {
         // No transaction is left that needs the dropped objects.
         Switch::Queued | Switch::NewIds => JobStage::Done,
         Switch::Online if next == JobStage::Done => next,
-        // The job waits for the open transactions while it can still time out. This stage has the old definition.
+        // The job waits for the open transactions while it can still time out. This stage has the old
+        // definition.
         Switch::Online | Switch::WhenIdle if work.stage == JobStage::Initial => JobStage::DeleteOnly,
         Switch::Online => next,
         Switch::WhenIdle => JobStage::Done,
@@ -151,8 +155,8 @@ pub fn has_work(work: &JobWork, stage: JobStage) -> bool {
     }
 }
 
-/// Returns whether the target is published in this stage. Only a rebuild that release 0.5.0 has started can be in the
-/// stage `Validating`, in which the target is not writable yet.
+/// Returns whether the target is published in this stage. Only a rebuild that release 0.5.0 has started can
+/// be in the stage `Validating`, in which the target is not writable yet.
 pub fn shows_target(work: &JobWork, stage: JobStage) -> bool {
     stage >= if work.rebuild { JobStage::Validating } else { JobStage::Public }
 }
@@ -162,7 +166,8 @@ pub fn added_keys(work: &JobWork) -> Vec<ForeignKeyInfo> {
     work.target.foreign_keys.iter().filter(|key| !key.state.is_public()).cloned().collect()
 }
 
-/// Returns whether the job has yet to validate foreign keys, and the old columns and indexes suffice to find a violation.
+/// Returns whether the job has yet to validate foreign keys, and the old columns and indexes suffice to find
+/// a violation.
 pub fn can_validate_early(work: &JobWork) -> bool {
     let keys = added_keys(work);
     !work.rebuild
@@ -173,7 +178,8 @@ pub fn can_validate_early(work: &JobWork) -> bool {
         && keys.iter().all(|key| key.parent.to_lowercase() != work.old.name.to_lowercase())
 }
 
-/// Returns whether a stage also gives the parents of the added foreign keys a new version, and waits for their users.
+/// Returns whether a stage also gives the parents of the added foreign keys a new version, and waits for
+/// their users.
 pub fn involves_parents(stage: JobStage) -> bool {
     stage > JobStage::Initial && stage <= JobStage::Validating
 }
@@ -225,8 +231,8 @@ fn old_with_added(work: &JobWork, index_state: SchemaState, key_state: SchemaSta
     table
 }
 
-/// Returns the old definition plus the foreign keys being added. They are not enforced in the delete-only state, in which the
-/// job waits for the transactions that were open before it.
+/// Returns the old definition plus the foreign keys being added. They are not enforced in the delete-only
+/// state, in which the job waits for the transactions that were open before it.
 fn old_with_keys(work: &JobWork, state: SchemaState) -> TableInfo {
     let mut table = TableInfo::clone(&work.old);
     table.foreign_keys.extend(added_keys(work).into_iter().map(|key| ForeignKeyInfo { state, ..key }));

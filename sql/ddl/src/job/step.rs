@@ -61,7 +61,7 @@ struct Definitions {
     work: JobWork,
     database: DatabaseId,
     table: TableInfo,
-    /// The changes to the tables that foreign keys relate to this one.
+    /// The changes to the tables that foreign keys relate to this table.
     related: Vec<CatalogChange>,
 }
 
@@ -108,7 +108,8 @@ fn definitions(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<Defini
     Ok(Definitions { work, database: entry.info.id, table, related })
 }
 
-/// Returns a private schema in which a rebuild's copy has replaced the table, and its new foreign keys await validation.
+/// Returns a private schema in which a rebuild's copy has replaced the table, and its new foreign keys await
+/// validation.
 ///
 /// # Errors
 ///
@@ -122,8 +123,8 @@ pub fn with_copy(job: &DdlJob, schema: &InfoSchema) -> Result<InfoSchema> {
     Ok(schema.with_changes(private_version(), &changes))
 }
 
-/// Computes the job record and catalog changes that move a job forward or back to stage `to`. `locks` must hold the
-/// [locks of that step](super::locks_for_step).
+/// Computes the job record and catalog changes that move a job forward or back to stage `to`. `locks` must
+/// hold the [locks of that step](super::locks_for_step).
 ///
 /// # Errors
 ///
@@ -205,7 +206,7 @@ fn access(stage: JobStage) -> TableAccess {
     if stage == JobStage::Frozen { TableAccess::Read } else { TableAccess::All }
 }
 
-/// Returns the schema state of the added objects or, if there are none, of the dropped ones.
+/// Returns the schema state of the added objects or, if there are none, of the dropped objects.
 fn schema_state(work: &JobWork, stage: JobStage) -> SchemaState {
     let only_drops = !work.rebuild
         && work.target.indexes.len() + work.target.columns.len()
@@ -226,7 +227,8 @@ fn schema_state(work: &JobWork, stage: JobStage) -> SchemaState {
 /// Copies the parent names of foreign keys from `current`, because parents may be renamed while the job runs.
 fn sync_parent_names(table: &mut Arc<TableInfo>, current: &TableInfo, stage: JobStage) {
     for key in &current.foreign_keys {
-        // An added key may have the name of a dropped one, from which its state tells it apart until it is public.
+        // An added key may have the name of a dropped key. Until the added key is public, their states tell
+        // them apart.
         let is_renamed = |other: &ForeignKeyInfo| {
             other.name == key.name
                 && (other.state.is_public() == key.state.is_public() || stage >= JobStage::Public)

@@ -28,7 +28,8 @@ pub async fn validate_foreign_keys(
     check_rows(&database.name, table, &keys, ctx, |rows| progress.add_rows(rows)).await
 }
 
-/// Checks the rows of a table against `keys`, reports the rows of each page to `on_rows`, and returns their total.
+/// Checks the rows of a table against `keys`, reports the rows of each page to `on_rows`, and returns their
+/// total.
 ///
 /// # Errors
 ///

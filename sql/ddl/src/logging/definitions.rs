@@ -16,14 +16,15 @@ use rutile_types::{Collation, SqlMode, SystemZone, TimeZone};
 use super::UTF8MB4_GENERAL_CI;
 use super::text::StatementText;
 
-/// Returns the statements for the databases, tables, programs, views and accounts of `changes`, in this order.
-/// Changes to tables that are already accessible in `old` are ignored.
+/// Returns the statements for the databases, tables, programs, views and accounts of `changes`, in this
+/// order. Changes to tables that are already accessible in `old` are ignored.
 ///
-/// MySQL creates no view over a view or function whose definer is missing or lacks privileges, as is common in a copy. Those
-/// are therefore created with `SQL SECURITY INVOKER`, and get their definers' rights after everything that uses them.
+/// MySQL creates no view over a view or function whose definer is missing or lacks privileges, as is common
+/// in a copy. Such views and functions are therefore created with `SQL SECURITY INVOKER`, and get their
+/// definers' rights after everything that uses them.
 ///
-/// A logged index is explicit, so the implicit indexes of foreign keys become that in `changes` too, as after a dump. Otherwise
-/// later statements would rename or drop them here, but not on the replica.
+/// A logged index is explicit, so the implicit indexes of foreign keys become that in `changes` too, as after
+/// a dump. Otherwise later statements would rename or drop them here, but not on the replica.
 pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec<LoggedStatement> {
     let new = old.with_changes(old.version(), changes);
     let system_zone = old.variables().system_zone();

@@ -1,7 +1,7 @@
 //! Binary logging of schema and account statements.
 //!
-//! A statement appends a `CatalogChange::Log` to the changes that make its effect visible, so both commit in one
-//! transaction. A statement that fails or changes nothing is therefore not logged.
+//! A statement appends a `CatalogChange::Log` to the changes that make its effect visible, so both commit in
+//! one transaction. A statement that fails or changes nothing is therefore not logged.
 //!
 //! | statement | logged as |
 //! |---|---|
@@ -11,8 +11,8 @@
 //! | an account statement | its `text` with password hashes instead of passwords, and with `AS` for a restricted grantor |
 //! | any other | its `text`, without conditions on columns and indexes, and without `ENCRYPTION='Y'` |
 //!
-//! Clauses that MySQL cannot parse are put into extension comments. Without those, MySQL gets a valid statement, and
-//! with them, Rutile gets the original effect.
+//! Clauses that MySQL cannot parse are put into extension comments. MySQL skips these comments and gets a
+//! valid statement. Rutile reads them and gets the original effect.
 
 mod definitions;
 #[cfg(test)]
@@ -42,8 +42,8 @@ pub fn is_enabled(schema: &InfoSchema, ctx: &StatementContext) -> bool {
     schema.binlog_enabled() && ctx.settings.log_bin
 }
 
-/// Appends the running DDL statement to the changes that it makes to `schema`. A table that is not accessible yet
-/// is logged when it is published.
+/// Appends the running DDL statement to the changes that it makes to `schema`. A table that is not accessible
+/// yet is logged when it is published.
 pub fn with_statement(
     changes: Vec<CatalogChange>,
     schema: &InfoSchema,
@@ -98,7 +98,8 @@ pub fn with_statement(
     append(changes, vec![in_session(sql, schema, ctx)])
 }
 
-/// Appends statements that create the tables and other objects that `changes` add to `schema`, with their rows.
+/// Appends statements that create the tables and other objects that `changes` add to `schema`, with their
+/// rows.
 pub fn with_definitions(
     changes: Vec<CatalogChange>,
     schema: &InfoSchema,
@@ -107,7 +108,8 @@ pub fn with_definitions(
     if ctx.settings.log_bin { with_server_definitions(changes, schema) } else { changes }
 }
 
-/// Appends statements that the server has generated in place of the running one, with the same effect as `changes`.
+/// Appends statements that the server has generated in place of the running statement, with the same effect
+/// as `changes`.
 pub fn with_generated_statements(
     changes: Vec<CatalogChange>,
     statements: &[String],
@@ -164,14 +166,15 @@ pub fn job_statement(
         text.resolve_conditions(conditions);
         text.hide_extensions(|name| old.index(name).is_some_and(|index| !is_known_to_mysql(index)));
         let mut logged = in_session(text.finish(), schema, ctx);
-        // To MySQL, a column that becomes AUTO_RANDOM loses AUTO_INCREMENT, which a foreign key on it can prevent.
+        // To MySQL, a column that becomes AUTO_RANDOM loses AUTO_INCREMENT, which a foreign key on it can
+        // prevent.
         logged.foreign_key_checks &= !text.has_auto_random();
         Box::new(logged)
     })
 }
 
-/// Returns the statement that lets a MySQL replica exchange the rows of a table of `schema`, if it needs one, and notes
-/// that in `table`.
+/// Returns the statement that lets a MySQL replica exchange the rows of a table of `schema`, if the replica
+/// needs such a statement, and notes the rebuild in `table`.
 pub fn rebuild_for_exchange(
     table: &mut TableInfo,
     schema: &InfoSchema,
@@ -194,7 +197,8 @@ fn append(mut changes: Vec<CatalogChange>, statements: Vec<LoggedStatement>) -> 
     changes
 }
 
-/// Adds the client's comments to the last generated statement, because tools recognize their own statements by them.
+/// Adds the client's comments to the last generated statement, because tools recognize their own statements
+/// by them.
 fn with_comments(mut changes: Vec<CatalogChange>, comments: &str) -> Vec<CatalogChange> {
     if let Some(CatalogChange::Log(statement)) = changes.last_mut().filter(|_| !comments.is_empty()) {
         statement.sql.extend([" ", comments]);

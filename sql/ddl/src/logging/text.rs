@@ -19,13 +19,13 @@ const OBJECTS: [&str; 10] =
     ["TABLE", "TABLES", "INDEX", "DATABASE", "SCHEMA", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT"];
 /// The keywords other than `OBJECTS` that precede the name of an object.
 const BEFORE_NAMES: [&str; 5] = ["EXISTS", "ON", "REFERENCES", "TO", "TRUNCATE"];
-/// A table option that both servers ignore. It takes the place of one that is removed next to a comma.
+/// A table option that both servers ignore. It takes the place of an option that is removed next to a comma.
 const IGNORED_OPTION: &str = "INSERT_METHOD=NO ";
 /// The replacement for a statement that MySQL does not have.
 const UNSUPPORTED: &str = "SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = 'This statement requires Rutile'";
 
-/// A statement's [consumed text](consumed_text) with pending replacements of tokens. A replica of any version reads from it
-/// what this server has read.
+/// A statement's [consumed text](consumed_text) with pending replacements of tokens. A replica of any version
+/// reads from it what this server has read.
 pub(super) struct StatementText {
     editor: TokenEditor,
 }
@@ -65,7 +65,8 @@ impl StatementText {
         words.iter().copied().find(|word| self.is(at, word))
     }
 
-    /// Returns the position of the keyword that names the kind of object. A definer's name follows `=` or `@`.
+    /// Returns the position of the keyword that names the kind of object. A definer's name follows `=` or
+    /// `@`.
     fn object_position(&self) -> Option<usize> {
         let is_object = |at: &usize| self.is_any(*at, &OBJECTS) && !self.has_kind(at - 1, Tok::Eq);
         (1..self.end()).find(is_object)
@@ -102,8 +103,9 @@ impl StatementText {
         }
     }
 
-    /// Spells existing databases and tables as `schema` does, because a replica's names may be case-sensitive. The
-    /// queries in views and stored programs are left as they are, since an alias may hide a name there.
+    /// Spells existing databases and tables as `schema` does, because a replica's names may be
+    /// case-sensitive. The queries in views and stored programs are left as they are, since an alias may hide
+    /// a name there.
     pub fn use_stored_names(&mut self, schema: &InfoSchema, current_database: Option<&str>) {
         let (verb, object) = self.verb_and_object();
         let is_list = self.is(0, "RENAME") || (verb, object) == ("DROP", "VIEW");
@@ -148,7 +150,8 @@ impl StatementText {
         self.replace(at..at + 1, text);
     }
 
-    /// Lets the replica choose how to alter a table. MySQL cannot make all the changes online that Rutile can.
+    /// Lets the replica choose how to alter a table. MySQL cannot make all the changes online that Rutile
+    /// can.
     pub fn relax_algorithm_and_lock(&mut self) {
         if !matches!(self.verb_and_object(), ("ALTER", "TABLE") | ("CREATE" | "DROP", "INDEX")) {
             return;
@@ -167,7 +170,8 @@ impl StatementText {
         }
     }
 
-    /// Removes the option `ENCRYPTION='Y'`. It changes nothing here, and would stop a replica that has no key.
+    /// Removes the option `ENCRYPTION='Y'`. It changes nothing here, and would stop a replica that has no
+    /// key.
     pub fn remove_encryption(&mut self) {
         let ("CREATE" | "ALTER", object @ ("TABLE" | "DATABASE" | "SCHEMA")) = self.verb_and_object() else {
             return;
@@ -195,8 +199,8 @@ impl StatementText {
         }
     }
 
-    /// Removes `IF [NOT] EXISTS` from the clauses for columns and indexes, because MySQL cannot parse it there. A
-    /// clause whose outcome is false is removed as a whole.
+    /// Removes `IF [NOT] EXISTS` from the clauses for columns and indexes, because MySQL cannot parse it
+    /// there. A clause whose outcome is false is removed as a whole.
     pub fn resolve_conditions(&mut self, outcomes: impl Iterator<Item = bool>) {
         for holds in outcomes {
             let condition =
@@ -244,8 +248,9 @@ impl StatementText {
         }
     }
 
-    /// Puts the statements and clauses that MySQL cannot parse in the definition of a stored program into extension
-    /// comments. On MySQL, the program fails when it reaches such a statement. Only `finish` may follow.
+    /// Puts the statements and clauses that MySQL cannot parse in the definition of a stored program into
+    /// extension comments. On MySQL, the program fails when it reaches such a statement. Only `finish` may
+    /// follow.
     pub fn hide_extensions_in_program(&mut self) {
         for span in extension_statements(self.source(), self.options()) {
             let tokens = self.position(span.start)..self.position(span.end);
@@ -257,15 +262,16 @@ impl StatementText {
         self.hide_past_times();
     }
 
-    /// Replaces tokens with `placeholder` and their extension comment, which is omitted if it cannot hold them.
+    /// Replaces tokens with `placeholder` and their extension comment, which is omitted if it cannot hold
+    /// them.
     fn hide(&mut self, tokens: Range<usize>, extension: Extension, placeholder: &str) {
         let comment = extension.comment(&self.text(tokens.clone())).unwrap_or_else(|| " ".to_owned());
         let space = if self.follows_gap(tokens.start) { "" } else { " " };
         self.replace(tokens, format!("{space}{placeholder}{comment}"));
     }
 
-    /// Puts the table and column options that MySQL cannot parse into extension comments, also in the body of a stored
-    /// program.
+    /// Puts the table and column options that MySQL cannot parse into extension comments, also in the body of
+    /// a stored program.
     fn hide_options(&mut self) {
         // The depth of parentheses within the definition of a table.
         let mut depth = None;
@@ -313,8 +319,8 @@ impl StatementText {
         (1..self.end()).any(|at| self.auto_random_attribute(at).is_some())
     }
 
-    /// Matches `AUTO_RANDOM[(…)]` after the type of a column, and returns the position after it. Anywhere else, the word
-    /// is a name.
+    /// Matches `AUTO_RANDOM[(…)]` after the type of a column, and returns the position after it. Anywhere
+    /// else, the word is a name.
     fn auto_random_attribute(&self, at: usize) -> Option<usize> {
         if !self.is(at, "AUTO_RANDOM")
             || self.is_any(at - 1, &["AFTER", "CONSTRAINT", "REFERENCES"])
@@ -431,8 +437,8 @@ impl StatementText {
                 || (starts_key(at + 2) && self.is_identifier(at + 1)))
     }
 
-    /// Returns the position of the comma, parenthesis or partitioning clause that ends an item of a list, or the
-    /// number of tokens.
+    /// Returns the position of the comma, parenthesis or partitioning clause that ends an item of a list, or
+    /// the number of tokens.
     fn item_end(&self, start: usize) -> usize {
         let mut depth = 0;
         let ends_item = |at: &usize| {
@@ -520,8 +526,8 @@ impl StatementText {
         Ok(self.finish())
     }
 
-    /// Returns the clause that makes a global GRANT pass on the partial revokes of its grantor on a replica, or else an empty
-    /// string.
+    /// Returns the clause that makes a global GRANT pass on the partial revokes of its grantor on a replica,
+    /// or else an empty string.
     ///
     /// # Errors
     ///

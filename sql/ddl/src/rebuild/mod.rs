@@ -101,9 +101,9 @@ impl UnvalidatedColumns {
     }
 }
 
-/// Returns the offsets of the stored generated columns that keep their values, because neither their definitions nor their
-/// inputs change. Computing them again could give other values, in another time zone for example. As in MySQL, only a copy
-/// does that.
+/// Returns the offsets of the stored generated columns that keep their values, because neither their
+/// definitions nor their inputs change. Computing them again could give other values, in another time zone
+/// for example. As in MySQL, only a copy does that.
 fn kept_columns(
     old: &TableInfo,
     new: &TableInfo,
@@ -157,7 +157,7 @@ pub struct Copier {
 }
 
 impl Copier {
-    /// Creates a copier from `old` to `new`. `algorithm` is the one that MySQL would use.
+    /// Creates a copier from `old` to `new`. `algorithm` is the algorithm that MySQL would use.
     ///
     /// # Errors
     ///
@@ -357,7 +357,8 @@ impl Copier {
             return if !(column.ty.not_null && !column.auto_increment) {
                 Ok(value)
             } else if column.ty.is_timestamp() && (self.algorithm == DdlAlgorithm::Copy || !is_strict) {
-                // MySQL's copy does this regardless of `explicit_defaults_for_timestamp`. It always copies without strict mode.
+                // MySQL's copy does this regardless of `explicit_defaults_for_timestamp`. It always copies
+                // without strict mode.
                 constraint::now(&self.eval, &column.ty)
             } else if is_strict || column.ty.is_geometry() {
                 Err(Error::InvalidUseOfNull)
@@ -368,7 +369,8 @@ impl Copier {
                 Ok(assignment::implicit_default(&column.ty))
             };
         }
-        // MySQL neither rounds nor checks the values that it leaves in place, or copies in the same floating-point format.
+        // MySQL neither rounds nor checks the values that it leaves in place, or copies in the same
+        // floating-point format.
         let is_in_place = self.algorithm < DdlAlgorithm::Copy;
         let number_format = |ty: &FieldType| (ty.tp, ty.decimals, ty.unsigned);
         match column.ty.family() {
@@ -380,8 +382,8 @@ impl Copier {
         if [old, column].iter().all(|c| c.ty.tp == MysqlType::Vector) && value.as_bytes() == Some(&[]) {
             return Ok(value);
         }
-        // Unlike an assignment, ALTER TABLE reads a string as a number for BIT, and a date as a number for YEAR. A number is
-        // read as its displayed text for the types that are written as strings.
+        // Unlike an assignment, ALTER TABLE reads a string as a number for BIT, and a date as a number for
+        // YEAR. A number is read as its displayed text for the types that are written as strings.
         let is_from_text =
             matches!(column.ty.family(), Family::String | Family::Enum | Family::Time | Family::Json);
         let (value, from) = if old.ty.is_string() && column.ty.tp == MysqlType::Bit
@@ -407,8 +409,8 @@ impl Copier {
         }
     }
 
-    /// Tracks the AUTO_INCREMENT value of a row, generating the next one if it is NULL or 0. A stored 0 is kept
-    /// if the column already was AUTO_INCREMENT, or with `NO_AUTO_VALUE_ON_ZERO`.
+    /// Tracks the AUTO_INCREMENT value of a row, generating the next value if it is NULL or 0. A stored 0 is
+    /// kept if the column already was AUTO_INCREMENT, or with `NO_AUTO_VALUE_ON_ZERO`.
     fn assign_auto_id(&mut self, value: Datum, column: &ColumnInfo) -> Result<Datum> {
         let keeps_zero = |old: &ColumnInfo| {
             old.id == column.id

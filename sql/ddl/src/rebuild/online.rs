@@ -322,8 +322,8 @@ impl OnlineRebuild {
             self.copy.old.physical_ids_not_in(&self.copy.new).into_iter().map(row::row_range).collect();
         let changed = self.keys_from_feed(ranges.clone(), to.ts(), ctx).await?;
         let options = ScanOptions { changed_since: Some(self.snapshot.ts()), ..ScanOptions::default() };
-        // Delete all old versions before inserting new ones, because a unique value may have moved between
-        // rows.
+        // Delete all old versions before inserting the new versions, because a unique value may have moved
+        // between rows.
         let mut count = 0;
         for inserting in [false, true] {
             if let Some(keys) = &changed {
@@ -378,7 +378,8 @@ impl OnlineRebuild {
         Ok(None)
     }
 
-    /// Deletes the copies of these rows, or inserts their new versions. Returns the number of keys if it inserts.
+    /// Deletes the copies of these rows, or inserts their new versions. Returns the number of keys if it
+    /// inserts.
     async fn apply_keys(
         &mut self,
         keys: &[Bytes],
@@ -442,8 +443,8 @@ impl OnlineRebuild {
         Ok(())
     }
 
-    /// Returns the new table's pairs for these rows of the old table, as of the snapshot, or `MemoryQuotaExceeded` if they
-    /// need several batches.
+    /// Returns the new table's pairs for these rows of the old table, as of the snapshot, or
+    /// `MemoryQuotaExceeded` if they need several batches.
     async fn encode_rows(&self, keys: &[Bytes], snapshot: &Snapshot) -> Result<EncodedRows> {
         let values = snapshot.batch_get(keys.to_vec()).await?;
         let mut copy = self.copy.clone();

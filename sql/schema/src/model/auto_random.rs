@@ -1,5 +1,5 @@
-//! AUTO_RANDOM, as in TiDB: an AUTO_INCREMENT column whose generated values have a shard number above the counter, so
-//! that concurrent inserts go to different parts of the table.
+//! AUTO_RANDOM, as in TiDB: an AUTO_INCREMENT column whose generated values have a shard number above the
+//! counter, so that concurrent inserts go to different parts of the table.
 //!
 //! ```text
 //! AUTO_RANDOM(S, R):  | zeros: 64 - R | sign: 1, unless UNSIGNED | shard: S | counter: the rest |

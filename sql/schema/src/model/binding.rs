@@ -62,7 +62,7 @@ impl Binding {
     }
 }
 
-/// Returns the digest used to match bindings: that of the statement without its hints.
+/// Returns the digest used to match bindings: the digest of the statement without its hints.
 pub fn plain_digest(sql: impl AsRef<[u8]>, options: ParseOptions) -> [u8; 32] {
     Digest::new(&without_hints(sql.as_ref(), options), options).hash()
 }

@@ -7,8 +7,8 @@ use super::TableInfo;
 pub const INNODB: &str = "InnoDB";
 /// Name of the table option that holds a non-default engine.
 pub const OPTION: &str = "ENGINE";
-/// Name of the table option that holds the value of `innodb_default_row_format` when the table was created, unless that
-/// was DYNAMIC. SHOW CREATE TABLE omits it.
+/// Name of the table option that holds the value of `innodb_default_row_format` when the table was created,
+/// unless that was DYNAMIC. SHOW CREATE TABLE omits it.
 pub const DEFAULT_ROW_FORMAT: &str = "DEFAULT_ROW_FORMAT";
 
 /// Returns the canonical spelling of an engine name, or `None` if it is unknown.

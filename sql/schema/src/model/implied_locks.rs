@@ -1,5 +1,6 @@
-//! The tables that a statement may reach without naming them: through foreign keys, triggers, stored functions and views.
-//! As in MySQL, they are locked before the statement starts, so that it can still back off from a deadlock.
+//! The tables that a statement may reach without naming them: through foreign keys, triggers, stored
+//! functions and views. As in MySQL, they are locked before the statement starts, so that it can still back
+//! off from a deadlock.
 
 use std::sync::Arc;
 
@@ -12,7 +13,8 @@ use rutile_parser::ast::{
 use super::lock::{LockMode, LockRequest};
 use crate::model::{InfoSchema, StoredProgram, TableId, TableInfo, TableKind};
 
-/// Number of cached results and their locks at which the cache starts over. Each of many results can have many locks.
+/// Number of cached results and their locks at which the cache starts over. Each of many results can have
+/// many locks.
 const ITEMS_MAX: usize = 131_072;
 
 /// The ways in which a statement may change the rows of a table.

@@ -13,7 +13,8 @@ pub struct IndexInfo {
     pub name: String,
     #[serde(default, skip_serializing_if = "IndexKind::is_btree")]
     pub kind: IndexKind,
-    /// The declared key parts. See [`IndexInfo::ordered_parts`] for those by which the entries are sorted.
+    /// The declared key parts. See [`IndexInfo::ordered_parts`] for the key parts by which the entries are
+    /// sorted.
     pub columns: Vec<IndexColumnInfo>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unique: bool,
@@ -30,7 +31,8 @@ pub struct IndexInfo {
     /// support the key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub generated: bool,
-    /// Whether all columns of a non-integer primary key can be read from the entries. CREATE TABLE and ADD INDEX set it.
+    /// Whether all columns of a non-integer primary key can be read from the entries. CREATE TABLE and ADD
+    /// INDEX set it.
     #[serde(default)]
     pub covers_primary_key: bool,
     pub state: SchemaState,
@@ -87,7 +89,8 @@ pub struct IndexColumnInfo {
     pub multi: bool,
 }
 
-/// The kind of an index, with the options that determine its entries. They are fixed when the index is created.
+/// The kind of an index, with the options that determine its entries. They are fixed when the index is
+/// created.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum IndexKind {
     /// Entries hold the values of the key parts. One part may be multi-valued.
@@ -105,8 +108,8 @@ impl IndexKind {
         matches!(self, IndexKind::BTree)
     }
 
-    /// Returns whether this is a vector index. Its entries move once it is public, so it is written and checked by
-    /// code of its own.
+    /// Returns whether this is a vector index. Its entries move once it is public, so it is written and
+    /// checked by code of its own.
     pub fn is_vector(&self) -> bool {
         matches!(self, IndexKind::Vector(_))
     }

@@ -129,7 +129,7 @@ impl DdlJob {
 
     /// Computes the progress report from the last recorded progress.
     pub fn progress_report(&self, progress: Option<&JobProgress>) -> ProgressReport {
-        // Progress recorded for another stage does not apply to this one.
+        // Progress recorded for another stage does not apply to the current stage.
         let stage = self.work.as_ref().map(|work| work.stage);
         let stage = stage.or(self.is_unfinished_clone().then_some(JobStage::Copying));
         let progress = progress.filter(|progress| Some(progress.stage) == stage);

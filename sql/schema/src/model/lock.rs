@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rutile_parser::NameCase;
 use serde::{Deserialize, Serialize};
 
-/// The object of a lock. Statements that take several strong locks do so in the order of this type.
+/// The object of a lock. Statements that take several strong locks take them in the order of this type.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LockKey {
     /// All changes to data or definitions.
@@ -80,8 +80,8 @@ pub enum LockMode {
     SharedWrite,
     /// The holder prepares a schema change.
     SharedUpgradable,
-    /// The holder starts or reveals an online schema change. It takes the place of MySQL's upgrade to `Exclusive`, but admits
-    /// readers and writers.
+    /// The holder starts or reveals an online schema change. It takes the place of MySQL's upgrade to
+    /// `Exclusive`, but admits readers and writers.
     OnlineChange,
     /// `LOCK TABLES … READ`.
     SharedReadOnly,
@@ -153,7 +153,8 @@ impl LockMode {
         self.conflicts().contains(&other)
     }
 
-    /// Returns whether a request in this mode queues behind a `waiting` one, even if that came later.
+    /// Returns whether a request in this mode queues behind a request in mode `waiting`, even if the waiting
+    /// request came later.
     pub fn yields_to(self, waiting: LockMode) -> bool {
         use LockMode::*;
         match waiting {
@@ -215,8 +216,8 @@ impl LockRequest {
         LockRequest { key: LockKey::table(case, database, table), mode }
     }
 
-    /// Returns whether a session that waits for this lock is spared in a deadlock, as long as there is a session that
-    /// only reads or writes rows (`MDL_ticket::get_deadlock_weight` in MySQL).
+    /// Returns whether a session that waits for this lock is spared in a deadlock, as long as there is a
+    /// session that only reads or writes rows (`MDL_ticket::get_deadlock_weight` in MySQL).
     pub fn is_costly_victim(&self) -> bool {
         self.key == LockKey::Global || self.mode.is_strong() && self.mode != LockMode::SharedScope
     }

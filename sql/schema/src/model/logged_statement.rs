@@ -32,7 +32,7 @@ pub struct LoggedStatement {
     pub connection_id: u32,
     pub foreign_key_checks: bool,
     pub explicit_defaults_for_timestamp: bool,
-    /// Tables that become visible with rows that the log does not contain. After the statement, their rows as of
-    /// the commit timestamp are logged as inserts. These are table IDs, not partition IDs.
+    /// Tables that become visible with rows that the log does not contain. After the statement, their rows as
+    /// of the commit timestamp are logged as inserts. These are table IDs, not partition IDs.
     pub contents: Vec<TableId>,
 }

@@ -1,7 +1,8 @@
 //! The catalog model: metadata of databases, tables, columns and indexes.
 //!
 //! A statement resolves all names in one immutable [`InfoSchema`] snapshot, so it never sees a partial schema
-//! change. Its [`NameCase`](rutile_parser::NameCase) determines how the names of databases and tables are compared.
+//! change. Its [`NameCase`](rutile_parser::NameCase) determines how the names of databases and tables are
+//! compared.
 
 mod auto_random;
 pub mod binding;
@@ -65,7 +66,7 @@ macro_rules! ids {
 ids! {
     /// A database ID. Databases and tables share one ID sequence.
     DatabaseId,
-    /// A table ID. TRUNCATE assigns a new one. In-memory system tables have negative IDs.
+    /// A table ID. TRUNCATE assigns a new ID. In-memory system tables have negative IDs.
     TableId,
     /// A column ID, never reused within its table.
     ColumnId,
@@ -93,8 +94,9 @@ pub enum SchemaState {
     DeleteOnly,
     /// Writes maintain it; reads do not see it.
     WriteOnly,
-    /// In a job record: existing rows are being backfilled. In a transaction's view of a table: the index is public, but
-    /// its entries are newer than the transaction's snapshot, so only reads of current rows may use it.
+    /// In a job record: existing rows are being backfilled. In a transaction's view of a table: the index is
+    /// public, but its entries are newer than the transaction's snapshot, so only reads of current rows may
+    /// use it.
     WriteReorganization,
     /// Readable.
     #[default]
@@ -117,13 +119,14 @@ impl SchemaState {
         self == Self::Public
     }
 
-    /// Returns whether a job is adding or dropping the object, so that it is not a part of the definition that clients see.
+    /// Returns whether a job is adding or dropping the object, so that it is not a part of the definition
+    /// that clients see.
     pub fn is_transitional(self) -> bool {
         !matches!(self, Self::Public | Self::WriteReorganization)
     }
 
-    /// Ranks the indexes that could serve a read of current rows: the lower the result, the more certain it is that the
-    /// index has all entries.
+    /// Ranks the indexes that could serve a read of current rows: the lower the result, the more certain it
+    /// is that the index has all entries.
     pub fn distance_from_public(self) -> u8 {
         match self {
             Self::Public => 0,
@@ -176,16 +179,16 @@ pub enum HandleKind {
     Hidden,
 }
 
-/// The name of the table option with the size of each server's range of AUTO_INCREMENT values. It is stored only if
-/// that is above 1.
+/// The name of the table option with the size of each server's range of AUTO_INCREMENT values. It is stored
+/// only if the size is above 1.
 pub const AUTO_ID_CACHE: &str = "AUTO_ID_CACHE";
 
 /// A table.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TableInfo {
     pub id: TableId,
-    /// The ID that the table had before bulk loads gave it new ones. Unlike a rebuild, those are ordinary writes to
-    /// clients.
+    /// The ID that the table had before bulk loads gave it new IDs. To clients, a bulk load is an ordinary
+    /// write, unlike a rebuild.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original_id: Option<TableId>,
     pub name: String,
@@ -229,20 +232,20 @@ pub struct TableInfo {
     /// The multi-step change in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<TableChange>,
-    /// The triggers. Those for the same occasion fire in this order.
+    /// The triggers. Triggers with the same event and timing fire in this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub triggers: Vec<Arc<StoredProgram>>,
-    /// Marks a table in an [old form](old_form), which is refused. It is false in every table that is in use, but must
-    /// be written nevertheless, because release 0.5.0 takes a missing field for true.
+    /// Marks a table in an [old form](old_form), which is refused. It is false in every table that is in use,
+    /// but must be written nevertheless, because release 0.5.0 takes a missing field for true.
     #[serde(default = "old_form::unrecorded_letter_case")]
     pub has_old_letter_case: bool,
-    /// Whether a MySQL replica may have added or dropped columns instantly. It must then rebuild the table before an
-    /// EXCHANGE PARTITION.
+    /// Whether a MySQL replica may have added or dropped columns instantly. It must then rebuild the table
+    /// before an EXCHANGE PARTITION.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_instant_columns: bool,
 }
 
-/// A multi-step change of a table. A table has at most one, run by one server.
+/// A multi-step change of a table. A table has at most one such change at a time, and one server runs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableChange {
     /// The server that runs the change.
@@ -258,8 +261,8 @@ pub struct TableChange {
     /// Whether the change creates the table.
     #[serde(default)]
     pub creates: bool,
-    /// The size with which the table counts against the limits on definitions until its job ends: that of the old or the
-    /// new definition, whichever is larger. So the job can always finish or roll back.
+    /// The size with which the table counts against the limits on definitions until its job ends: the size of
+    /// the old or the new definition, whichever is larger. So the job can always finish or roll back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserved_bytes: Option<usize>,
 }
@@ -365,7 +368,8 @@ impl TableInfo {
     /// The name of the column of a generated invisible primary key.
     pub const GENERATED_KEY_COLUMN: &str = "my_row_id";
 
-    /// Returns whether the table has a generated invisible primary key. MySQL recognizes it by its definition.
+    /// Returns whether the table has a generated invisible primary key. MySQL recognizes it by its
+    /// definition.
     pub fn has_generated_key(&self) -> bool {
         let Some((offset, column)) = self.public_columns().next() else { return false };
         column.name.eq_ignore_ascii_case(Self::GENERATED_KEY_COLUMN)
@@ -384,9 +388,9 @@ impl TableInfo {
         prefer_public(self.indexes.iter().filter(is_match), |index| index.state)
     }
 
-    /// Returns the index that a foreign key on these columns of this table refers to: their unique key, or else
-    /// the oldest index that starts with them, or else an [extended one](TableInfo::extended_key). A public index of any
-    /// kind comes first, because the others may lack entries.
+    /// Returns the index that a foreign key on these columns of this table refers to: their unique key, or
+    /// else the oldest index that starts with them, or else an [extended one](TableInfo::extended_key). A
+    /// public index of any kind comes first, because the others may lack entries.
     pub fn referenced_key(&self, columns: &[ColumnId]) -> Option<&Arc<IndexInfo>> {
         let unique = self.unique_key_on(columns);
         if unique.is_some_and(|index| index.state.is_public()) {
@@ -434,8 +438,8 @@ pub struct ColumnInfo {
     pub default: ColumnDefault,
     /// The value of rows written before the column existed: `Null` or `Value`.
     pub origin_default: ColumnDefault,
-    /// The instant of a constant TIMESTAMP `default`, as a packed UTC time. Without it, the constant is local time in
-    /// each session that uses it.
+    /// The instant of a constant TIMESTAMP `default`, as a packed UTC time. Without it, the constant is local
+    /// time in each session that uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub utc_default: Option<u64>,
     /// The instant of a TIMESTAMP `origin_default`, in the form of `utc_default`.
@@ -472,7 +476,7 @@ pub struct ColumnInfo {
 }
 
 impl ColumnInfo {
-    /// Returns whether every row that is inserted without a value for the column gets the same one.
+    /// Returns whether every row that is inserted without a value for the column gets the same value.
     pub fn has_constant_default(&self) -> bool {
         matches!(self.default, ColumnDefault::Null | ColumnDefault::Value(_)) && !self.auto_increment
     }
@@ -509,8 +513,8 @@ impl ColumnInfo {
         }
     }
 
-    /// Returns a value of the column's type as a constant default, and its instant if it is one. The constant
-    /// is in local time.
+    /// Returns a value of the column's type as a constant default, and the instant that it denotes, if any.
+    /// The constant is in local time.
     pub fn constant_default(&self, value: Datum, zone: &TimeZone) -> (ColumnDefault, Option<u64>) {
         let instant = match &value {
             Datum::Time(utc) if self.ty.is_timestamp() && !utc.is_zero_date() => Some(utc.0),
@@ -542,8 +546,8 @@ impl ColumnInfo {
 /// The default value of a column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ColumnDefault {
-    /// No default: an error in strict mode, otherwise NULL or the type's implicit default. A nullable column reaches
-    /// this state only through DROP DEFAULT.
+    /// No default: an error in strict mode, otherwise NULL or the type's implicit default. A nullable column
+    /// reaches this state only through DROP DEFAULT.
     None,
     Null,
     /// A constant as SELECT would print it: UTF-8 regardless of the column's character set, or raw bytes for

@@ -1,7 +1,7 @@
 //! The databases, tables and programs of a schema snapshot.
 //!
-//! They are held in persistent maps: a version shares all nodes with its predecessor except those on the paths to
-//! what has changed. So a change takes time that is logarithmic in the number of tables.
+//! They are held in persistent maps: a version shares all nodes with its predecessor except those on the
+//! paths to what has changed. So a change takes time that is logarithmic in the number of tables.
 
 use std::sync::{Arc, OnceLock};
 
@@ -37,8 +37,8 @@ pub(super) struct Objects {
     pub unusual_databases: RedBlackTreeSetSync<String>,
     pub by_id: IdMap<TableId, TableEntry>,
     index: RedBlackTreeSetSync<(TableKey, TableId)>,
-    /// The foreign keys that refer to a table, computed on first use. A table without a cell has none. Versions share a
-    /// cell only if the table and all its children are the same in them.
+    /// The foreign keys that refer to a table, computed on first use. A table without a cell has none.
+    /// Versions share a cell only if the table and all its children are the same in them.
     pub referrers: IdMap<TableId, Arc<OnceLock<Vec<Referrer>>>>,
     /// Procedures, functions and events.
     pub programs: RedBlackTreeMapSync<ProgramKey, Arc<StoredProgram>>,
@@ -116,8 +116,8 @@ impl Objects {
         found.take_while(move |(hash, _)| *hash == definer).filter_map(move |(_, key)| self.programs.get(key))
     }
 
-    /// Adds a database. It takes over the tables of the one with the same ID, or else with the same name: `mysql`
-    /// has both system tables and stored tables.
+    /// Adds a database. It takes over the tables of the database with the same ID, or else with the same
+    /// name: `mysql` has both system tables and stored tables.
     pub fn put_database(&mut self, info: DatabaseInfo) {
         let id = info.id;
         let name = self.name_case.database_key(&info.name).into_owned();
@@ -145,7 +145,7 @@ impl Objects {
         }
     }
 
-    /// Removes a database with its tables, and returns those.
+    /// Removes a database with its tables, and returns the tables.
     fn take_database(&mut self, id: DatabaseId) -> Vec<Arc<TableInfo>> {
         let Some(entry) = self.database_by_id(id) else { return Vec::new() };
         let name = self.name_case.database_key(&entry.info.name).into_owned();
@@ -160,8 +160,8 @@ impl Objects {
         tables
     }
 
-    /// Adds or replaces a table, unless the database is unknown. Another table of that name only loses the name,
-    /// because a later change of the same batch renames or drops it.
+    /// Adds or replaces a table, unless the database is unknown. Another table of that name only loses the
+    /// name, because a later change of the same batch renames or drops it.
     pub fn put_table(&mut self, database: DatabaseId, table: Arc<TableInfo>) {
         let Some(database) = self.database_by_id(database).map(|entry| Arc::clone(&entry.info)) else {
             return;
@@ -187,7 +187,8 @@ impl Objects {
         self.by_id.insert_mut(table.id, (database, table));
     }
 
-    /// Removes a table if it is in this database. It may have moved to another one earlier in the same batch.
+    /// Removes a table if it is in this database. It may have moved to another database earlier in the same
+    /// batch.
     pub fn detach_table(&mut self, database: DatabaseId, id: TableId) {
         if self.by_id.get(&id).is_some_and(|(info, _)| info.id == database) {
             self.remove_table(id);

@@ -1,20 +1,23 @@
 //! Recognizes the tables in an *old form*, which this release refuses.
 //!
-//! Releases before 0.5.0 mapped some letters differently in UPPER and LOWER, such as `İ`. If a generated column or a
-//! functional index of theirs calls these functions, its stored values disagree with what this release computes, and
-//! queries would miss rows. Release 0.5.0 keeps the old mapping for such a table, also when it restores the table into a
-//! cluster of its own. The table can therefore turn up in any catalog, recycle bin, past schema or backup.
+//! Releases before 0.5.0 mapped some letters differently in UPPER and LOWER, such as `İ`. If a generated
+//! column or a functional index of theirs calls these functions, its stored values disagree with what this
+//! release computes, and queries would miss rows. Release 0.5.0 keeps the old mapping for such a table, also
+//! when it restores the table into a cluster of its own. The table can therefore turn up in any catalog,
+//! recycle bin, past schema or backup.
 
 use rutile_error::{Error, Result};
 
 use super::{GeneratedColumn, InfoSchema, TableInfo, TableKey};
 
-/// Returns [`TableInfo::has_old_letter_case`] for a record without that field. Only releases before 0.5.0 omit it.
+/// Returns [`TableInfo::has_old_letter_case`] for a record without that field. Only releases before 0.5.0
+/// omit it.
 pub(super) fn unrecorded_letter_case() -> bool {
     true
 }
 
-/// Returns whether a generated column may call UPPER or LOWER. This is the test by which release 0.5.0 chooses the mapping.
+/// Returns whether a generated column may call UPPER or LOWER. This is the test by which release 0.5.0
+/// chooses the mapping.
 fn changes_case(column: &GeneratedColumn) -> bool {
     let text = column.expr.to_ascii_lowercase().replace(char::is_whitespace, "");
     ["upper(", "lower(", "ucase(", "lcase("].iter().any(|call| text.contains(call))

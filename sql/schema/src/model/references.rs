@@ -37,8 +37,8 @@ impl ForeignKeyInfo {
 }
 
 impl TableInfo {
-    /// Returns an index that starts with these columns only because InnoDB appends the primary key to it. In a table
-    /// without one, InnoDB appends the first unique key whose columns are NOT NULL.
+    /// Returns an index that starts with these columns only because InnoDB appends the primary key to it. In
+    /// a table without a primary key, InnoDB appends the first unique key whose columns are NOT NULL.
     pub fn extended_key(&self, columns: &[ColumnId]) -> Option<&Arc<IndexInfo>> {
         let is_whole = |index: &IndexInfo| index.leading_columns().count() == index.columns.len();
         let implicit = self.indexes.iter().find(|index| {

@@ -1,5 +1,5 @@
-//! Resource groups: a weight in the sharing of the CPU, a memory limit, a limit for runaway statements, and the limits
-//! of each account.
+//! Resource groups: a weight in the sharing of the CPU, a memory limit, a limit for runaway statements, and
+//! the limits of each account.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub const BACKGROUND_KEY: &str = "sys_default";
 const GROUPS_MAX: usize = 1024;
 const DEFAULT_WEIGHT: u32 = 100;
 
-/// The limits that an administrator has set. A missing one has its built-in default.
+/// The limits that an administrator has set. A limit that is not set has its built-in default.
 pub type AccountLimits = BTreeMap<AccountLimit, u64>;
 
 /// Returns whether accounts have limits, which they do once the upgrade from release 0.5 is finalized.
@@ -24,7 +24,8 @@ pub fn are_account_limits_enabled() -> bool {
     Release::enabled() >= Release(0, 6, 0)
 }
 
-/// Returns the key that identifies a group. Names ignore case, and `default` is TiDB's name for `USR_default`.
+/// Returns the key that identifies a group. Names ignore case, and `default` is TiDB's name for
+/// `USR_default`.
 pub fn group_key(name: &str) -> String {
     if name.eq_ignore_ascii_case("default") { DEFAULT_KEY.to_owned() } else { name.to_lowercase() }
 }
@@ -94,7 +95,7 @@ impl ResourceGroup {
     }
 }
 
-/// All resource groups, which always include the two built-in ones.
+/// All resource groups, which always include the two built-in groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceGroups {
     groups: BTreeMap<String, ResourceGroup>,
@@ -122,8 +123,9 @@ impl ResourceGroups {
         named.find(|group| group.is_usable()).unwrap_or_else(|| &self.groups[DEFAULT_KEY])
     }
 
-    /// Returns the limits of an account: those of the group that is assigned to it, completed by those of the default group.
-    /// Returns `None` if not even the built-in defaults apply. That is so for an administrator, unless its own group sets limits.
+    /// Returns the limits of an account: the limits of its own group, completed by the limits of the default
+    /// group. Returns `None` if not even the built-in defaults apply. This is the case for an administrator,
+    /// unless its own group sets limits.
     pub fn account_limits(&self, name: &AccountName, accounts: &AccountSet) -> Option<AccountLimits> {
         if !are_account_limits_enabled() {
             return None;
@@ -145,7 +147,8 @@ impl ResourceGroups {
     ///
     /// # Errors
     ///
-    /// Fails if the group exists or is missing, if it is built in and may not be changed so, or if an option is invalid.
+    /// Fails if the group exists or is missing, if it is built in and may not be changed so, or if an option
+    /// is invalid.
     pub fn changed_by(&self, statement: &ResourceGroupStatement) -> Result<ResourceGroups> {
         let name = statement.name.clone();
         let key = group_key(&statement.name);

@@ -22,18 +22,19 @@ use crate::model::variables::StoredVariables;
 /// One difference between two schema versions.
 #[derive(Debug, Clone)]
 pub enum CatalogChange {
-    /// Creates a database, or updates the one with the same ID.
+    /// Creates a database, or updates the database with the same ID.
     PutDatabase(DatabaseInfo),
     /// Moves a database with its tables and programs into the recycle bin.
     DropDatabase(DatabaseId),
-    /// Creates a table, or updates the one with the same ID.
+    /// Creates a table, or updates the table with the same ID.
     PutTable(DatabaseId, Arc<TableInfo>),
-    /// Moves a table into the recycle bin. It counts as truncated if the next change puts one of the same name.
+    /// Moves a table into the recycle bin. It counts as truncated if the next change puts a table of the same
+    /// name.
     DropTable(DatabaseId, TableId),
     /// Removes a table from a database but retains its data, as for a RENAME to another database.
     DetachTable(DatabaseId, TableId),
-    /// Declares that a table is being put under IDs that it did not have. Its hidden row IDs continue above those that
-    /// the tables `row_ids_of` have allocated.
+    /// Declares that a table is being put under IDs that it did not have. Its hidden row IDs continue above
+    /// the row IDs that the tables `row_ids_of` have allocated.
     AssignIds { table: TableId, row_ids_of: Vec<TableId> },
     /// Schedules the entries of an index for deletion.
     DropIndexData(TableId, IndexId),
@@ -43,8 +44,8 @@ pub enum CatalogChange {
     KeepData(TableId),
     /// Puts physical partitions that a table is losing into the recycle bin.
     DropPartitions { table: TableId, ids: Vec<TableId>, is_truncated: bool },
-    /// Removes the entry of an object that is being published again from the recycle bin. The whole change fails if the
-    /// entry is gone.
+    /// Removes the entry of an object that is being published again from the recycle bin. The whole change
+    /// fails if the entry is gone.
     TakeFromBin { id: i64, version: i64 },
     /// Creates or replaces a procedure, function or event.
     PutProgram(DatabaseId, Arc<StoredProgram>),
@@ -92,7 +93,7 @@ pub struct InfoSchema {
     spatial_systems: SpatialSystems,
     variables: Arc<StoredVariables>,
     binlog_enabled: bool,
-    /// For a past schema, the memory of the definitions that it does not share with the current one.
+    /// For a past schema, the memory of the definitions that it does not share with the current schema.
     _reservation: Option<Arc<Reservation>>,
     /// The metadata locks that tables and functions imply, computed on first use.
     pub(crate) implied_locks: Arc<ImpliedLocks>,
@@ -161,7 +162,8 @@ impl InfoSchema {
         Some((database, self.objects.programs.get(&ProgramKey::new(database.id, kind, name))?))
     }
 
-    /// Returns whether a procedure, function or event has a name that MySQL [cannot tell](super::collated_name) from `name`.
+    /// Returns whether a procedure, function or event has a name that MySQL [cannot
+    /// tell](super::collated_name) from `name`.
     pub fn is_program_name_taken(&self, database: &str, kind: ProgramKind, name: &str) -> bool {
         let collated = super::collated_name(name);
         let is_same = |other: &str| {
@@ -192,7 +194,7 @@ impl InfoSchema {
         events.filter_map(move |(key, event)| Some((&self.database_by_id(key.database)?.info, event)))
     }
 
-    /// Returns whether the events are known to be those of `other`, without comparing them.
+    /// Returns whether the events are known to be the same as in `other`, without comparing them.
     pub fn has_same_events(&self, other: &InfoSchema) -> bool {
         self.objects.events.ptr_eq(&other.objects.events)
     }
@@ -352,8 +354,9 @@ impl InfoSchema {
         self.objects.sizes.database_bytes(database)
     }
 
-    /// Returns a counter of the memory of dropped and replaced definitions. Its difference between two snapshots of one
-    /// server bounds what the older one keeps alive. It starts again when the whole catalog is loaded.
+    /// Returns a counter of the memory of dropped and replaced definitions. Its difference between two
+    /// snapshots of one server bounds what the older snapshot keeps alive. It starts again when the whole
+    /// catalog is loaded.
     pub fn retired_bytes(&self) -> usize {
         self.objects.sizes.retired_bytes
     }
@@ -386,7 +389,8 @@ impl InfoSchema {
             .find(|(info, candidate)| case.same_table((&info.name, &candidate.name), (database, table)))
     }
 
-    /// Returns whether the session sees this table as one of its own: a temporary one, or one that it is filling.
+    /// Returns whether the session sees this table as private: a temporary table, or a table that the session
+    /// is filling.
     pub fn is_private(&self, id: TableId) -> bool {
         self.temporary.iter().any(|(_, table)| table.id == id)
     }
@@ -407,7 +411,8 @@ impl InfoSchema {
         self.table_by_id(physical).or_else(|| self.tables_with(TableKey::Partition(physical)).next())
     }
 
-    /// Returns the permanent tables with this key, ordered by ID. Hashes can collide, so the caller must compare names.
+    /// Returns the permanent tables with this key, ordered by ID. Hashes can collide, so the caller must
+    /// compare names.
     pub fn tables_with(&self, key: TableKey) -> impl Iterator<Item = &TableEntry> {
         self.objects.tables_between(key, key)
     }

@@ -1,5 +1,5 @@
-//! Sharing of equal parts of table definitions. With a database per customer, most tables have the same columns and
-//! indexes as many others, so a process keeps one copy of each.
+//! Sharing of equal parts of table definitions. With a database per customer, most tables have the same
+//! columns and indexes as many others, so a process keeps one copy of each.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{Deref, DerefMut};
@@ -108,8 +108,8 @@ fn fingerprint<T: Hash>(parts: impl Iterator<Item = T>) -> u64 {
 }
 
 impl TableInfo {
-    /// Returns the same definition in the form in which a snapshot keeps it: without spare capacity, and sharing its
-    /// columns and indexes with the tables that have equal ones.
+    /// Returns the same definition in the form in which a snapshot keeps it: without spare capacity, and
+    /// sharing its columns and indexes with the tables that have equal ones.
     #[must_use]
     pub fn shared(mut self) -> TableInfo {
         let hash = fingerprint(self.columns.iter().map(|column| (column.id, &column.name, &column.ty)));

@@ -1,8 +1,8 @@
 //! Estimates of the memory that definitions take on every SQL server.
 //!
-//! An estimate depends only on the definition, so all servers agree on it. It ignores that equal columns and indexes are
-//! [shared](super::shared), because a restart need not find the same ones. It also ignores the name, IDs and version of a table,
-//! so that RENAME and TRUNCATE need no room.
+//! An estimate depends only on the definition, so all servers agree on it. It ignores that equal columns and
+//! indexes are [shared](super::shared), because a restart need not find the same ones. It also ignores the
+//! name, IDs and version of a table, so that RENAME and TRUNCATE need no room.
 
 use rutile_expr::fulltext::Stopwords;
 use rutile_types::FieldType;
@@ -133,7 +133,8 @@ impl TableInfo {
             + self.partitioning.as_ref().map_or(0, partitioning_bytes)
     }
 
-    /// Returns the size with which this table counts against the limits on definitions. Built-in tables do not count.
+    /// Returns the size with which this table counts against the limits on definitions. Built-in tables do
+    /// not count.
     pub(super) fn counted_bytes(&self) -> usize {
         if self.id.0 < 0 {
             return 0;

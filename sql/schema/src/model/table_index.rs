@@ -76,14 +76,15 @@ pub fn is_plain_name(name: &str) -> bool {
     name.bytes().all(|byte| (b' '..=b'~').contains(&byte)) && !name.ends_with(' ')
 }
 
-/// Returns the sort key of a name in the collation of MySQL's data dictionary, which ignores letter case and accents. The
-/// names of stored programs, foreign keys and partitions must differ in it, or a MySQL replica refuses the second one.
+/// Returns the sort key of a name in the collation of MySQL's data dictionary, which ignores letter case and
+/// accents. The names of stored programs, foreign keys and partitions must differ in it, or a MySQL replica
+/// refuses the second one.
 pub fn collated_name(name: &str) -> Vec<u8> {
     Collation::Utf8mb3GeneralCi.sort_key(folded_name(name).as_bytes())
 }
 
-/// Returns a name as MySQL's data dictionary compares those of columns, indexes and CHECK constraints: in lower case, with
-/// `?` for each character beyond U+FFFF.
+/// Returns a name as MySQL's data dictionary compares those of columns, indexes and CHECK constraints: in
+/// lower case, with `?` for each character beyond U+FFFF.
 pub fn folded_name(name: &str) -> String {
     // MySQL maps each character to a single one, so `İ` becomes `i`.
     let fold = |character: char| character.to_lowercase().next().filter(|_| character <= '\u{FFFF}');

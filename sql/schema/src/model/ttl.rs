@@ -23,8 +23,8 @@ pub struct TtlInfo {
 impl TtlInfo {
     pub const DEFAULT_JOB_INTERVAL: &str = "1h";
 
-    /// Returns the time between the starts of two jobs, or `None` unless the option is a positive sum of numbers with
-    /// the units `d`, `h`, `m` and `s`.
+    /// Returns the time between the starts of two jobs, or `None` unless the option is a positive sum of
+    /// numbers with the units `d`, `h`, `m` and `s`.
     pub fn job_interval_ms(&self) -> Option<i64> {
         let mut total_ms: i64 = 0;
         for part in self.job_interval.split_inclusive(|c: char| !c.is_ascii_digit()) {
@@ -41,8 +41,8 @@ impl TtlInfo {
         (total_ms > 0).then_some(total_ms)
     }
 
-    /// Returns the value of `column` below which rows have expired, or `None` if that precedes all dates. TIMESTAMP
-    /// values are in UTC, and the others are taken to be in `zone`.
+    /// Returns the value of `column` below which rows have expired, or `None` if that precedes all dates.
+    /// TIMESTAMP values are in UTC, and the others are taken to be in `zone`.
     pub fn cutoff(&self, column: &ColumnInfo, now_us: i64, zone: &TimeZone) -> Option<Time> {
         let age = Interval::new(-i64::from(self.value), IntervalUnit::parse(&self.unit)?);
         let in_utc = age.add_to(TimeZone::utc().from_unix_micros(now_us)?)?;
@@ -54,7 +54,8 @@ impl TtlInfo {
     }
 }
 
-/// Returns whether a row with this value in its TTL column has expired. NULL and incomplete dates never expire.
+/// Returns whether a row with this value in its TTL column has expired. NULL and incomplete dates never
+/// expire.
 pub fn is_expired(value: &Datum, cutoff: Time) -> bool {
     matches!(value, Datum::Time(time) if !time.has_zero_in_date() && *time < cutoff)
 }
@@ -66,8 +67,8 @@ impl TableInfo {
         self.columns.iter().enumerate().find(|(_, column)| column.id == id)
     }
 
-    /// Disables row expiry in a copy of a table, whose old rows would otherwise be deleted at once. Returns whether
-    /// it was enabled.
+    /// Disables row expiry in a copy of a table, whose old rows would otherwise be deleted at once. Returns
+    /// whether it was enabled.
     pub fn disable_ttl(&mut self) -> bool {
         self.ttl.as_mut().is_some_and(|ttl| std::mem::take(&mut ttl.enabled))
     }

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::replica::ReplicaJob;
 
-/// The variable that the catalog itself interprets, because it is part of the meaning of the accounts. Only its stored value
-/// counts, and that is on while any account has a partial revoke.
+/// The variable that the catalog itself interprets, because it is part of the meaning of the accounts. Only
+/// its stored value counts, and that is on while any account has a partial revoke.
 pub const PARTIAL_REVOKES: &str = "partial_revokes";
 
 /// The variable that shows and changes [`StoredVariables::system_zone`].
@@ -22,7 +22,8 @@ pub struct StoredVariable {
     pub revision: u64,
 }
 
-/// The cluster's values of global variables. Both lists are in the order of assignment, and name a variable once.
+/// The cluster's values of global variables. Both lists are in the order of assignment, and name a variable
+/// once.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredVariables {
     /// The number of changes so far.
@@ -34,12 +35,13 @@ pub struct StoredVariables {
     /// The replication job. Like the variables, it is a setting of this cluster, which no backup includes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaJob>,
-    /// The name of the cluster's [`SystemZone`]. It is recorded once release 0.6 is enabled, and never removed.
+    /// The name of the cluster's [`SystemZone`]. It is recorded once release 0.6 is enabled, and never
+    /// removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system_time_zone: Option<String>,
-    /// The last schema version in which a variable may have let any account read more than before. Only the global SELECT
-    /// privilege reaches an earlier past. It is first recorded together with the time zone, when release 0.6 is enabled.
-    /// From then on, each account has a horizon of its own too.
+    /// The last schema version in which a variable may have let any account read more than before. Only the
+    /// global SELECT privilege reaches an earlier past. It is first recorded together with the time zone,
+    /// when release 0.6 is enabled. From then on, each account has a horizon of its own too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub common_horizon: Option<i64>,
 }
@@ -63,7 +65,8 @@ impl StoredVariables {
         self.pending.retain(|stored| stored.name != name);
     }
 
-    /// Returns the zone that `SYSTEM` stands for. Until the cluster has recorded one, each server has its own, as in release 0.5.
+    /// Returns the zone that `SYSTEM` stands for. Until the cluster has recorded one, each server has its
+    /// own, as in release 0.5.
     pub fn system_zone(&self) -> SystemZone {
         let recorded = self.system_time_zone.as_deref().and_then(|name| SystemZone::parse(name).ok());
         recorded.unwrap_or_else(SystemZone::of_process)

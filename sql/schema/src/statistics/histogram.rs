@@ -1,5 +1,5 @@
-//! Estimates the fraction of rows that have a key or lie in a range: for a column from its frequent values and
-//! histogram, and for an index from its quantiles.
+//! Estimates the fraction of rows that have a key or lie in a range: for a column from its frequent values
+//! and histogram, and for an index from its quantiles.
 
 use super::model::{ColumnStats, IndexStats, Quantile};
 
@@ -35,7 +35,8 @@ impl IndexStats {
         &rest[..rest.partition_point(|quantile| order(quantile).is_eq())]
     }
 
-    /// Counts the quantiles whose leading columns have these keys, and whose next column is between two bounds.
+    /// Counts the quantiles whose leading columns have these keys, and whose next column is between two
+    /// bounds.
     pub(super) fn count_between(
         &self,
         keys: &[&[u8]],

@@ -50,8 +50,8 @@ pub struct TableStats {
 pub struct IndexStats {
     /// The NDV of each prefix of the index's columns. NULLs count as equal.
     pub ndvs: Vec<f64>,
-    /// For an index on several columns: evenly spaced entries, in ascending order of their values. They show how
-    /// the columns depend on each other, like SQLite's `sqlite_stat4`.
+    /// For an index on several columns: evenly spaced entries, in ascending order of their values. They show
+    /// how the columns depend on each other, like SQLite's `sqlite_stat4`.
     pub quantiles: Vec<Quantile>,
 }
 
@@ -80,7 +80,8 @@ pub struct ColumnStats {
     /// Correlation between value order and handle order: 1 for the same order, -1 for the reverse, 0 for
     /// none.
     pub correlation: f64,
-    /// The value and key in each of a few hundred rows, in handle order. The rows are the same for all columns.
+    /// The value and key in each of a few hundred rows, in handle order. The rows are the same for all
+    /// columns.
     pub rows: Vec<(Datum, Vec<u8>)>,
     /// The histogram requested by `ANALYZE TABLE … UPDATE HISTOGRAM`.
     pub mysql_histogram: Option<MysqlHistogram>,
@@ -215,8 +216,8 @@ impl TableStats {
         (self.modified / self.rows.max(1.0)).min(1.0)
     }
 
-    /// Returns the least fraction of rows that is assumed for a value or range of a column. The sample may have
-    /// missed it, and modified rows may have it.
+    /// Returns the least fraction of rows that is assumed for a value or range of a column. The sample may
+    /// have missed it, and modified rows may have it.
     pub(super) fn unseen_fraction(&self, column: &ColumnStats) -> f64 {
         let missed = 0.5 / self.analyzed_rows.clamp(1.0, SAMPLE_ROWS_MAX as f64);
         let written = self.modified_fraction() / column.ndv.max(NEW_VALUES_MIN);

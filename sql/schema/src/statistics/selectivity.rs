@@ -5,8 +5,8 @@
 //! its square root, and so on. Conditions on the leading columns of an index are estimated together, from the
 //! statistics of that index.
 //!
-//! Parameters have the values of the execution that is being planned. A value that is unknown at plan time, such
-//! as the result of a subquery, is treated as an average value of its column.
+//! Parameters have the values of the execution that is being planned. A value that is unknown at plan time,
+//! such as the result of a subquery, is treated as an average value of its column.
 
 use std::cell::OnceCell;
 
@@ -54,7 +54,8 @@ const SAMPLED_DISJUNCTS_MAX: usize = 16;
 enum Counted {
     /// The rows that pass the filters.
     Matching,
-    /// The rows in the key ranges that are derived from the filters. Other parts of the filters exclude no row.
+    /// The rows in the key ranges that are derived from the filters. Other parts of the filters exclude no
+    /// row.
     InRanges,
 }
 
@@ -102,11 +103,12 @@ impl<'a> Estimator<'a> {
         selectivity.max(ROWS_MIN / self.stats.rows.max(1.0)).min(1.0)
     }
 
-    /// Estimates the part of a scan that is read in vain because the rows that pass `filters` are concentrated
-    /// further on, or missing. Returns 0 if they are spread evenly, and `None` if the sampled rows cannot tell.
+    /// Estimates the part of a scan that is read in vain because the rows that pass `filters` are
+    /// concentrated further on, or missing. Returns 0 if they are spread evenly, and `None` if the sampled
+    /// rows cannot tell.
     ///
-    /// The scan reads the rows that pass `range_filters`, of which one in `rows_per_match` passes `filters`. It is
-    /// ordered by the column at `order`, then by the handle.
+    /// The scan reads the rows that pass `range_filters`, of which one in `rows_per_match` passes `filters`.
+    /// It is ordered by the column at `order`, then by the handle.
     pub fn fraction_before_matches<'e>(
         &self,
         range_filters: impl IntoIterator<Item = &'e Expr>,
@@ -151,8 +153,8 @@ impl<'a> Estimator<'a> {
 /// The estimate for the equalities, lists, NULL tests and patterns on one column.
 struct ValueSet {
     selectivity: f64,
-    /// The keys of the values that an equality, list or NULL test allows, each `None` if it is not known. Empty
-    /// for other conditions.
+    /// The keys of the values that an equality, list or NULL test allows, each `None` if it is not known.
+    /// Empty for other conditions.
     keys: Vec<Option<Vec<u8>>>,
     /// The known keys that a negated condition rules out.
     excluded: Vec<Vec<u8>>,
@@ -266,7 +268,8 @@ impl<'a> Conjunction<'a> {
         }
     }
 
-    /// Adds a range comparison, BETWEEN, or LIKE with a known prefix. Returns false if `call` is none of these.
+    /// Adds a range comparison, BETWEEN, or LIKE with a known prefix. Returns false if `call` is none of
+    /// these.
     fn add_range(&mut self, call: &Call) -> bool {
         let estimator = self.estimator;
         match (call.func.name, call.args.as_slice()) {
@@ -326,8 +329,8 @@ impl<'a> Conjunction<'a> {
         selectivity * UNKNOWN_SELECTIVITY.powi(self.unknown)
     }
 
-    /// If there are conditions on several leading columns of an index, removes those columns and returns their
-    /// joint selectivity.
+    /// If there are conditions on several leading columns of an index, removes those columns and returns
+    /// their joint selectivity.
     fn index_selectivity(&mut self) -> Option<f64> {
         if self.columns.len() < 2 {
             return None;
@@ -421,7 +424,8 @@ fn combinations<'c>(columns: &[&'c ColumnConditions]) -> Option<Vec<Vec<&'c [u8]
 }
 
 impl Estimator<'_> {
-    /// Estimates conditions on the leading columns of an index: lists of values, possibly followed by a range.
+    /// Estimates conditions on the leading columns of an index: lists of values, possibly followed by a
+    /// range.
     fn prefix_selectivity(
         &self,
         index: &IndexInfo,
@@ -634,8 +638,8 @@ impl Estimator<'_> {
         }
     }
 
-    /// Estimates a spatial condition from the sampled rows in its window. A window that holds too few of them, or
-    /// is not known yet, is assumed to be small.
+    /// Estimates a spatial condition from the sampled rows in its window. A window that holds too few of
+    /// them, or is not known yet, is assumed to be small.
     fn spatial_selectivity(&self, offset: usize, proximity: &Proximity) -> f64 {
         let small = SMALL_WINDOW_FACTOR / self.stats.rows.max(1.0).sqrt();
         let rows = self.column(offset).map_or(&[][..], |column| &column.rows[..]);
@@ -734,7 +738,8 @@ impl Estimator<'_> {
         }
     }
 
-    /// Returns the range of the literal prefix of a LIKE pattern, if it has one and the column has statistics.
+    /// Returns the range of the literal prefix of a LIKE pattern, if it has one and the column has
+    /// statistics.
     fn like_range(&self, offset: usize, pattern: &Expr) -> Option<(RangeBound, RangeBound)> {
         let ty = &self.table.columns[offset].ty;
         self.column(offset).filter(|_| ty.is_string())?;

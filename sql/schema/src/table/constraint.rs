@@ -76,8 +76,8 @@ fn is_exact(value: &Datum, from: &FieldType, to: &FieldType) -> bool {
     }
 }
 
-/// Returns whether assigning NULL to the column stores the current time, as it does for a `TIMESTAMP NOT NULL` without
-/// `explicit_defaults_for_timestamp`.
+/// Returns whether assigning NULL to the column stores the current time, as it does for a
+/// `TIMESTAMP NOT NULL` without `explicit_defaults_for_timestamp`.
 pub fn null_means_now(eval: &EvalContext, column: &ColumnInfo) -> bool {
     !eval.explicit_defaults_for_timestamp
         && column.ty.is_timestamp()
@@ -85,8 +85,8 @@ pub fn null_means_now(eval: &EvalContext, column: &ColumnInfo) -> bool {
         && column.generated.is_none()
 }
 
-/// Enforces NOT NULL, unless [`null_means_now`]. In non-strict mode NULL is replaced by the type's implicit default with a warning,
-/// except in a single-row INSERT (`single_row`) without IGNORE.
+/// Enforces NOT NULL, unless [`null_means_now`]. In non-strict mode NULL is replaced by the type's implicit
+/// default with a warning, except in a single-row INSERT (`single_row`) without IGNORE.
 ///
 /// # Errors
 ///
@@ -155,8 +155,8 @@ pub fn origin_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> 
     }
 }
 
-/// Returns the context in which a stored default is decoded. The default was validated when it was defined, so
-/// the reader's SQL mode and time zone must not reject it, as `NO_ZERO_DATE` would.
+/// Returns the context in which a stored default is decoded. The default was validated when it was defined,
+/// so the reader's SQL mode and time zone must not reject it, as `NO_ZERO_DATE` would.
 fn stored_value_context(eval: &EvalContext) -> EvalContext {
     EvalContext {
         sql_mode: SqlMode::ALLOW_INVALID_DATES,
@@ -165,8 +165,8 @@ fn stored_value_context(eval: &EvalContext) -> EvalContext {
     }
 }
 
-/// Handles a column without a default: error 1364 in strict mode, otherwise a warning and NULL or, if the column is
-/// NOT NULL, the type's implicit default. An ENUM has neither the error nor the warning.
+/// Handles a column without a default: error 1364 in strict mode, otherwise a warning and NULL or, if the
+/// column is NOT NULL, the type's implicit default. An ENUM has neither the error nor the warning.
 fn missing_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
     if column.ty.tp != MysqlType::Enum {
         let error = Error::NoDefaultForField { column: column.name.clone() };
@@ -209,8 +209,8 @@ pub fn now(eval: &EvalContext, ty: &FieldType) -> Result<Datum> {
 }
 
 /// Validates a complete row against the table's NOT NULL, SRID and CHECK constraints. Every row passes this
-/// function before it is stored, whether a statement, a cascade, a bulk load or a table rebuild writes it. The values
-/// must already have their columns' types (see [`convert`]). A CHECK that is NULL is not violated.
+/// function before it is stored, whether a statement, a cascade, a bulk load or a table rebuild writes it.
+/// The values must already have their columns' types (see [`convert`]). A CHECK that is NULL is not violated.
 ///
 /// # Errors
 ///

@@ -1,9 +1,9 @@
 //! Foreign key checks: finds the parent of a child row and the children of a parent row.
 //!
-//! A foreign key normally refers to a primary or unique key. With `restrict_fk_on_non_standard_key` off, it may
-//! refer to the leading columns of any index, including those of the primary key that InnoDB appends to it. As in
-//! InnoDB, a child then needs any one matching parent, and a change to a parent affects the children as though no other
-//! parent had the same values.
+//! A foreign key normally refers to a primary or unique key. With `restrict_fk_on_non_standard_key` off, it
+//! may refer to the leading columns of any index, including those of the primary key that InnoDB appends to
+//! it. As in InnoDB, a child then needs any one matching parent, and a change to a parent affects the
+//! children as though no other parent had the same values.
 
 use std::sync::Arc;
 
@@ -83,7 +83,8 @@ pub enum Parent {
     Key(Bytes),
     /// The range of the possible parents in a key that is not unique on the referenced columns.
     Range(KeyRange),
-    /// The range of the possible parents in a key that lacks some referenced columns. See [`ParentKey::candidate_key`].
+    /// The range of the possible parents in a key that lacks some referenced columns. See
+    /// [`ParentKey::candidate_key`].
     Candidates(KeyRange),
 }
 
@@ -133,7 +134,8 @@ impl<'a> ParentKey<'a> {
         Some((parent, values))
     }
 
-    /// Returns the key of the row that a pair of [`Parent::Candidates`] belongs to. [`ParentKey::is_parent`] tests that row.
+    /// Returns the key of the row that a pair of [`Parent::Candidates`] belongs to. [`ParentKey::is_parent`]
+    /// tests that row.
     ///
     /// # Errors
     ///
@@ -334,8 +336,8 @@ impl<'a> ChildKey<'a> {
     }
 }
 
-/// Returns a value as a column of type `ty` stores it, or `None` if it violates NOT NULL or would be truncated or
-/// padded. CHAR columns drop trailing spaces.
+/// Returns a value as a column of type `ty` stores it, or `None` if it violates NOT NULL or would be
+/// truncated or padded. CHAR columns drop trailing spaces.
 fn fit_column(eval: &EvalContext, value: Datum, ty: &FieldType) -> Option<Datum> {
     if value.is_null() {
         return (!ty.not_null).then_some(value);

@@ -6,7 +6,7 @@
 //!
 //! Value: `flags ‖ [handle length (2 B) ‖ handle] ‖ restore`. A distinct entry stores its handle in the
 //! value. `restore` is a row value (see `rutile_types::row`) with the columns that cannot be recovered from
-//! their sort keys, for use by covering reads. They include those of the primary key if
+//! their sort keys, for use by covering reads. They include the columns of the primary key if
 //! `IndexInfo::covers_primary_key` is set.
 
 use bytes::Bytes;
@@ -216,9 +216,9 @@ pub(super) fn write_value(
     Ok(())
 }
 
-/// Returns the parts of a non-integer primary key that can be read from the entries of an index, other than its
-/// own. Without `covers_primary_key`, these exclude the parts that need restore data, and all parts if the index is
-/// unique.
+/// Returns the parts of a non-integer primary key that can be read from the entries of an index, other than
+/// its own. Without `covers_primary_key`, these exclude the parts that need restore data, and all parts if
+/// the index is unique.
 pub fn covered_handle_parts<'a>(
     table: &'a TableInfo,
     index: &'a IndexInfo,

@@ -203,8 +203,8 @@ fn linear_position(hash: i64, count: usize) -> usize {
     if position < count { position } else { hash as usize & (slots / 2 - 1) }
 }
 
-/// Returns the context in which the values of partition definitions are converted. It allows zeros in dates, whatever
-/// the session's `sql_mode`.
+/// Returns the context in which the values of partition definitions are converted. It allows zeros in dates,
+/// whatever the session's `sql_mode`.
 pub fn value_context(on_bad_value: OnBadValue) -> EvalContext {
     let sql_mode = SqlMode::DEFAULT.without(SqlMode::NO_ZERO_DATE).without(SqlMode::NO_ZERO_IN_DATE);
     EvalContext { sql_mode, on_bad_value, ..EvalContext::default() }

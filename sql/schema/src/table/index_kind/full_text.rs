@@ -1,8 +1,8 @@
 //! FULLTEXT indexes: one entry, or *posting*, for each term of a row.
 //!
-//! The token is the term's key and its frequency in the row, encoded like the key parts of an ordered index on
-//! `(VARBINARY, BIGINT)`. The coprocessor therefore reads postings like any other index entries. There are no
-//! positions: phrases are verified on the rows.
+//! The token is the term's key and its frequency in the row, encoded like the key parts of an ordered index
+//! on `(VARBINARY, BIGINT)`. The coprocessor therefore reads postings like any other index entries. There are
+//! no positions: phrases are verified on the rows.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Index kinds: the entries that a row has in an index.
 //!
-//! Writers, bulk load, backfill and consistency checks get a row's entries from this module, and treat them as
-//! ordinary transactional keys whatever the kind.
+//! Writers, bulk load, backfill and consistency checks get a row's entries from this module, and treat them
+//! as ordinary transactional keys whatever the kind.
 //!
 //! | kind | entries per row | key after the index prefix | value after the flags |
 //! |---|---|---|---|

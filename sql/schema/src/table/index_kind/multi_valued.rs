@@ -14,8 +14,8 @@ use rutile_types::{Datum, FieldType};
 use super::EntrySink;
 use crate::model::ColumnInfo;
 
-/// Maximum number of distinct values per row, which bounds the work of writing one row. MySQL's limit depends on
-/// the key type and is lower.
+/// Maximum number of distinct values per row, which bounds the work of writing one row. MySQL's limit depends
+/// on the key type and is lower.
 const VALUES_MAX: usize = 8192;
 
 /// Returns the index name from the name of its hidden column, `!hidden!name!0!0`.

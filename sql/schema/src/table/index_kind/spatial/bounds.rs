@@ -1,12 +1,12 @@
 //! Bounding boxes on the plane and on the ellipsoid.
 //!
-//! The boxes of indexed geometries determine stored keys, so they are computed with basic arithmetic only, whose
-//! results are the same on every platform. They may be larger than the minimum bounding rectangle.
+//! The boxes of indexed geometries determine stored keys, so they are computed with basic arithmetic only,
+//! whose results are the same on every platform. They may be larger than the minimum bounding rectangle.
 
 use std::f64::consts::PI;
 
-/// The fraction of a half turn in longitude above which a geometry may enclose a pole or be joined the other way
-/// around, and is bounded only by the whole ellipsoid.
+/// The fraction of a half turn in longitude above which a geometry may enclose a pole or be joined the other
+/// way around, and is bounded only by the whole ellipsoid.
 const NARROW_WIDTH_MAX: f64 = 5.0 / 6.0;
 /// Maximum flattening of an ellipsoid for which [`Globe::around_vertices`] is valid.
 pub const FLATTENING_MAX: f64 = 0.02;
@@ -77,8 +77,9 @@ impl Globe {
         if !(0.0..=width_max).contains(&vertices.width()) {
             return self.whole();
         }
-        // A great circle through two points at latitude φ and 2h apart rises to atan(tan φ / cos h), which is at
-        // most φ + (1 / cos h - 1) / 2. A geodesic is a great circle on the auxiliary sphere, where h is larger.
+        // A great circle through two points at latitude φ and 2h apart rises to atan(tan φ / cos h), which is
+        // at most φ + (1 / cos h - 1) / 2. A geodesic is a great circle on the auxiliary sphere, where h is
+        // larger.
         let h = vertices.width() / 2.0 * PI / self.half_turn / (1.0 - FLATTENING_MAX);
         let bulge = (1.0 / (1.0 - h * h / 2.0) - 1.0) / 2.0;
         vertices.padded([0.0, bulge * self.half_turn / PI])
@@ -91,7 +92,7 @@ impl Globe {
         bounds.padded([if latitude < PI / 2.0 { arc / latitude.cos() } else { self.half_turn }, arc])
     }
 
-    /// Cuts a box at the antimeridian. One that reaches a pole gets all longitudes, since they meet there.
+    /// Cuts a box at the antimeridian. A box that reaches a pole gets all longitudes, since they meet there.
     pub fn split(self, bounds: Bounds) -> Vec<Bounds> {
         let whole = self.whole();
         let turn = 2.0 * self.half_turn;

@@ -1,9 +1,9 @@
 //! The cells of a spatial index: a quadtree over all floating-point coordinates, numbered in Z-order.
 //!
-//! A cell of level `l` is a square of side `2^l` whose corners are multiples of that side. Each quadrant of the
-//! plane has its own tree, over the absolute values of the coordinates. The trees need no configured extent,
-//! because a cell is numbered like a floating-point number: by its *ring*, the level of the smallest cell at the
-//! origin that contains it, and by its Z-order position within that cell.
+//! A cell of level `l` is a square of side `2^l` whose corners are multiples of that side. Each quadrant of
+//! the plane has its own tree, over the absolute values of the coordinates. The trees need no configured
+//! extent, because a cell is numbered like a floating-point number: by its *ring*, the level of the smallest
+//! cell at the origin that contains it, and by its Z-order position within that cell.
 //!
 //! ```text
 //! | quadrant: 8 bits | at origin: 8 bits | ring: 16 bits | position, a one, zeros: 64 bits |
@@ -28,8 +28,8 @@ const DEPTH_MAX: i32 = 30;
 const ENTRY_LEVEL_STEP: usize = 2;
 /// Maximum number of cells per quadrant that cover an indexed box.
 const ENTRY_CELLS_MAX: u64 = 4;
-/// Maximum number of cells per quadrant that cover a search window. More cells need more seeks, and fewer cells
-/// contain more entries outside of the window.
+/// Maximum number of cells per quadrant that cover a search window. More cells need more seeks, and fewer
+/// cells contain more entries outside of the window.
 const SEARCH_CELLS_MAX: u64 = 32;
 /// The limit for a search that must also probe the ancestors of its cells.
 const SEARCH_CELLS_WITH_ANCESTORS_MAX: u64 = 12;
@@ -63,7 +63,8 @@ impl Cell {
         Cell { level, position: self.position.map(|position| position >> (level - self.level)), ..self }
     }
 
-    /// Appends the numbers of this cell, its descendants and, if requested, its ancestors that may have entries.
+    /// Appends the numbers of this cell, its descendants and, if requested, its ancestors that may have
+    /// entries.
     fn push_ranges(self, with_ancestors: bool, ranges: &mut Vec<Range<u128>>) {
         let at_origin = |level| {
             first_number(self.quadrant, true, level)..first_number(self.quadrant, true, LEVEL_MAX + 1)
@@ -99,7 +100,7 @@ fn spread(mut bits: u64) -> u64 {
     bits
 }
 
-/// Rounds a level up to one that entries use.
+/// Rounds a level up to the next level that entries use.
 fn entry_level(level: i32) -> i32 {
     level + (level & 1)
 }
@@ -148,13 +149,13 @@ fn cover(bounds: Bounds, cells_max: u64, level_step: usize, mut visit: impl FnMu
     }
 }
 
-/// Calls `visit` with the number of each cell under which a box is indexed. A point has one.
+/// Calls `visit` with the number of each cell under which a box is indexed. A point has a single cell.
 pub fn for_each_entry_cell(bounds: Bounds, mut visit: impl FnMut(u128)) {
     cover(bounds, ENTRY_CELLS_MAX, ENTRY_LEVEL_STEP, |cell| visit(cell.number()));
 }
 
-/// Appends ranges that hold at least one cell of every indexed box that intersects `window`. If only points are
-/// indexed, no ancestors need to be probed.
+/// Appends ranges that hold at least one cell of every indexed box that intersects `window`. If only points
+/// are indexed, no ancestors need to be probed.
 pub fn push_search_ranges(window: Bounds, has_only_points: bool, ranges: &mut Vec<Range<u128>>) {
     let cells_max = if has_only_points { SEARCH_CELLS_MAX } else { SEARCH_CELLS_WITH_ANCESTORS_MAX };
     cover(window, cells_max, 1, |cell| cell.push_ranges(!has_only_points, ranges));

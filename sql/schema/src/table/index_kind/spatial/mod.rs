@@ -1,8 +1,9 @@
 //! SPATIAL indexes: a geometry has one entry for each of a few cells that cover its bounding box.
 //!
-//! The token is the SRID followed by the cell number. The payload is the geometry itself if it is a point, and its
-//! bounding box otherwise. A search scans the cells that overlap its [`Window`], drops the entries whose payload
-//! lies outside, and leaves the exact test to the predicate. The design follows CockroachDB's spatial indexes.
+//! The token is the SRID followed by the cell number. The payload is the geometry itself if it is a point,
+//! and its bounding box otherwise. A search scans the cells that overlap its [`Window`], drops the entries
+//! whose payload lies outside, and leaves the exact test to the predicate. The design follows CockroachDB's
+//! spatial indexes.
 
 mod bounds;
 mod cell;
@@ -25,8 +26,8 @@ const BOX_LEN: usize = 32;
 /// The SRID of the Web Mercator projection.
 const WEB_MERCATOR: u32 = 3857;
 
-/// Returns the surface of a reference system, or `None` if its angular unit or flattening is too unusual to bound
-/// geodesics in it.
+/// Returns the surface of a reference system, or `None` if its angular unit or flattening is too unusual to
+/// bound geodesics in it.
 pub fn surface_of(srs: &Srs) -> Option<Surface> {
     let Some(system) = srs.geographic() else { return Some(Surface::Plane) };
     let half_turn = system.from_degrees(Coord { x: 180.0, y: 0.0 }).x.abs();
@@ -53,8 +54,8 @@ pub fn sample_point(geometry: &[u8]) -> Option<Vec<u8>> {
     Some(Geometry::new(stored.srid, rutile_spatial::Shape::point(center.x, center.y)).encode())
 }
 
-/// Returns the planar box of a geometry's vertices. An empty geometry counts as the origin, so that it is found
-/// by a search for an equal one.
+/// Returns the planar box of a geometry's vertices. An empty geometry counts as the origin, so that it is
+/// found by a search for an equal geometry.
 fn vertex_bounds(stored: &Stored) -> Bounds {
     let bounds = |rect: rutile_spatial::Rect| Bounds { min: rect.min().into(), max: rect.max().into() };
     stored.vertex_bounds.map_or(Bounds::point([0.0; 2]), bounds)

@@ -43,8 +43,8 @@ const UNDERFLOW_MARGIN: f64 = 1e-150;
 /// Covers the rounding of short distances on the ellipsoid, which are zero below about 10 cm, as in MySQL.
 const ARC_MARGIN_RADIANS: f64 = 1e-7;
 
-/// A condition that an index can serve: the indexed geometry intersects the bounding box of another geometry, or
-/// is within a distance of it. The operands are constant during one execution.
+/// A condition that an index can serve: the indexed geometry intersects the bounding box of another geometry,
+/// or is within a distance of it. The operands are constant during one execution.
 #[derive(Debug, Clone)]
 pub struct Proximity {
     geometry: Expr,
@@ -100,7 +100,8 @@ impl Proximity {
     }
 
     /// Returns the window in which matching geometries lie, or `None` if the predicate is NULL for all rows.
-    /// `value` evaluates an operand. Invalid operands give an unlimited window, so that the predicate reports them.
+    /// `value` evaluates an operand. Invalid operands give an unlimited window, so that the predicate reports
+    /// them.
     ///
     /// # Errors
     ///
@@ -187,8 +188,8 @@ impl std::fmt::Display for Proximity {
     }
 }
 
-/// The area of a search. It includes all geometries of other SRIDs, for which the predicate fails as it does in a
-/// table scan.
+/// The area of a search. It includes all geometries of other SRIDs, for which the predicate fails as it does
+/// in a table scan.
 #[derive(Debug, Clone)]
 pub struct Window {
     /// The SRID of the search geometry, unless that is invalid.
@@ -213,8 +214,8 @@ impl Window {
     }
 }
 
-/// Returns the sorted, disjoint ranges of tokens to scan for the union of `windows` in an index on `column`. A token
-/// is the big-endian form of these numbers.
+/// Returns the sorted, disjoint ranges of tokens to scan for the union of `windows` in an index on `column`.
+/// A token is the big-endian form of these numbers.
 pub fn token_ranges(windows: &[Window], column: &ColumnInfo) -> Vec<Range<u128>> {
     let mut ranges = Vec::new();
     for window in windows {

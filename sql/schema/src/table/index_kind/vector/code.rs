@@ -1,7 +1,7 @@
 //! Scalar quantization: a vector in one byte per element.
 //!
-//! Format: `low (4 B) ‖ step (4 B) ‖ levels`, where element `i` is approximately `low + step × levels[i]`. Each
-//! vector has its own `low` and `step`, so a code needs no training and stays valid in any partition.
+//! Format: `low (4 B) ‖ step (4 B) ‖ levels`, where element `i` is approximately `low + step × levels[i]`.
+//! Each vector has its own `low` and `step`, so a code needs no training and stays valid in any partition.
 
 use rutile_expr::vector::kernel::sum_pairs;
 
@@ -42,8 +42,8 @@ impl<'a> Code<'a> {
 
     /// Returns a lower and an upper bound of the Euclidean distance between the original vector and `query`.
     ///
-    /// The rounding errors of the elements are independent, so their effect on a distance has a standard deviation
-    /// of `step / √12` in any number of dimensions. The bounds lie more than three deviations away.
+    /// The rounding errors of the elements are independent, so their effect on a distance has a standard
+    /// deviation of `step / √12` in any number of dimensions. The bounds lie more than three deviations away.
     pub fn distance_bounds(self, query: &[f32]) -> (f32, f32) {
         let Code { low, step, levels } = self;
         let squared = sum_pairs(query, levels, |element, level| {

@@ -24,8 +24,8 @@ pub const CODE_FLAG: u8 = 0;
 pub struct Point(Vec<f32>);
 
 impl Point {
-    /// Converts a value of the indexed column. Returns `None` if it has no distance from any vector: it is NULL, or
-    /// has no direction under the cosine metric.
+    /// Converts a value of the indexed column. Returns `None` if it has no distance from any vector: it is
+    /// NULL, or has no direction under the cosine metric.
     ///
     /// # Errors
     ///
