@@ -260,7 +260,7 @@ fn values_and_expressions_do_not_depend_on_datafusion() {
 
 #[test]
 fn editing_a_sql_function_leaves_the_lower_layers_compiled() {
-    for dir in ["sql/parser", "sql/auth", "sql/monitor"] {
+    for dir in ["sql/parser", "sql/auth", "sql/monitor", "kv/raftstore", "kv/txn"] {
         assert!(!reachable_dependencies(dir).contains("rutile-expr"), "{dir} depends on rutile-expr");
     }
 }
