@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use ahash::AHashMap;
-use futures::FutureExt;
 use mysql_common::constants::CapabilityFlags;
 use rutile_base::Reservation;
 use rutile_engine::session::Session;

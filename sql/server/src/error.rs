@@ -1,5 +1,7 @@
 //! The errors of reading a packet, of a login or binlog dump, and of a whole connection.
 
+use std::io;
+
 use rutile_error::Error;
 
 /// An error while reading a packet.
