@@ -245,7 +245,7 @@ impl DiskState {
     pub(crate) fn record_sync(&self, duration: Duration) {
         let (count, total) = &mut *self.syncs.lock();
         *count = count.saturating_add(1);
-        *total = *total + duration;
+        *total += duration;
     }
 
     /// Sets the free space, and evaluates the syncs of the last `elapsed`.

@@ -67,7 +67,7 @@ impl Default for PlaygroundConfig {
             ephemeral: false,
             log_level: "warn".into(),
             pd: rutile_pd::Config::default(),
-            kv: rutile_kv_server::Config(),
+            kv: rutile_kv_server::Config::default(),
             sql: rutile_engine::config::Config::default(),
         }
     }

@@ -65,7 +65,8 @@ impl Survivors {
         for dir in kv_dirs {
             let data_dir = survivors.working_dir(&dir, args.dry_run)?;
             let master_key = rutile_base::encryption::master_key().cloned();
-            let config = rutile_kv_server::Config { data_dir, master_key, ..rutile_kv_server::Config() };
+            let config =
+                rutile_kv_server::Config { data_dir, master_key, ..rutile_kv_server::Config::default() };
             let store = StoppedStore::open(&config).await.map_err(|error| store_error(&error))?;
             survivors.stores.push(store);
         }

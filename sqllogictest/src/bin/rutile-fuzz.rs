@@ -13,9 +13,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::fuzz::{Corpus, FuzzTarget, Limits, compare, compare_fast_paths, fuzz_mutations, partition};
-use crate::{address_from_env, cases_dir, files, number_from_env};
 use anyhow::{Context, Result};
+use rutile_slt::fuzz::{Corpus, FuzzTarget, Limits, compare, compare_fast_paths, fuzz_mutations, partition};
+use rutile_slt::{address_from_env, cases_dir, files, number_from_env};
 use rutile_tests::process::Playground;
 
 #[tokio::main(flavor = "current_thread")]

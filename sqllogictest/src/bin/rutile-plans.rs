@@ -11,9 +11,9 @@
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::plans::{Session, check_bounds, check_ranges, compare_with_forced, record_ranges};
-use crate::{address_from_env, number_from_env};
 use anyhow::{Context, Result};
+use rutile_slt::plans::{Session, check_bounds, check_ranges, compare_with_forced, record_ranges};
+use rutile_slt::{address_from_env, number_from_env};
 use rutile_tests::process::Playground;
 
 #[tokio::main(flavor = "current_thread")]

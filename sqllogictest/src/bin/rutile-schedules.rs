@@ -18,9 +18,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use crate::schedules::{Case, Checker, Engine, Mix, Recorder, Server, Tally, Verdict, case_files, replay};
-use crate::{address_from_env, number_from_env, parse_address};
 use anyhow::{Context, Result, bail};
+use rutile_slt::schedules::{
+    Case, Checker, Engine, Mix, Recorder, Server, Tally, Verdict, case_files, replay,
+};
+use rutile_slt::{address_from_env, number_from_env, parse_address};
 use rutile_tests::deployment::BalancedCluster;
 
 #[tokio::main(flavor = "current_thread")]

@@ -5,8 +5,8 @@
 
 use std::path::PathBuf;
 
-use crate::{Mode, cases_dir, files, run_file, run_file_on_tikv};
 use anyhow::{Context, Result, bail};
+use rutile_slt::{Mode, cases_dir, files, run_file, run_file_on_tikv};
 use rutile_tests::privilege_matrix;
 
 fn peer_address() -> Result<(String, u16)> {

@@ -273,7 +273,7 @@ impl Probe {
                 let Some((key, ts)) = deleted.next_if(precedes_next) else { break };
                 last = key;
                 newest_ts = newest_ts.max(*ts);
-                keys = keys + 1;
+                keys += 1;
             }
             let reaches_next = !deleted.peek().is_some_and(precedes_next);
             let end = next.filter(|next| reaches_next && *next <= verified.end);

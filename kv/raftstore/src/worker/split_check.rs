@@ -185,11 +185,11 @@ fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Resul
             background::throttle();
         }
         let added = scale.weigh(*cf, iter.key(), iter.value());
-        size = size + bytes;
-        sample_size = sample_size + bytes;
-        weight = weight + added;
-        part_weight = part_weight + added;
-        sample_weight = sample_weight + added;
+        size += bytes;
+        sample_size += bytes;
+        weight += added;
+        part_weight += added;
+        sample_weight += added;
         if sample_size_max < sample_bytes_min() || sample_size < sample_size_max {
             iter.next()?;
             continue;
@@ -202,8 +202,8 @@ fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Resul
         if let Some((target, skipped)) = skip_target(engine, &position, &end, skip_max) {
             size += skipped.saturating_mul(sample_size) / stored;
             let added = skipped.saturating_mul(sample_weight) / stored;
-            weight = weight + added;
-            part_weight = part_weight + added;
+            weight += added;
+            part_weight += added;
             // An iterator that is further ahead would step over the same tombstones again.
             for (_, iter) in iters.iter_mut().filter(|(_, iter)| iter.valid() && iter.key() < &target[1..]) {
                 iter.seek(&target[1..])?;

@@ -354,7 +354,7 @@ impl Copier {
     fn value(&self, value: Datum, old: &ColumnInfo, column: &ColumnInfo) -> Result<Datum> {
         if value.is_null() {
             let is_strict = self.eval.sql_mode.is_strict();
-            return if !(column.ty.not_null && !column.auto_increment) {
+            return if !column.ty.not_null || column.auto_increment {
                 Ok(value)
             } else if column.ty.is_timestamp() && (self.algorithm == DdlAlgorithm::Copy || !is_strict) {
                 // MySQL's copy does this regardless of `explicit_defaults_for_timestamp`. It always copies

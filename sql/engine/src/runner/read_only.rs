@@ -39,7 +39,7 @@ impl Identity {
         if !modes.read_only || self.session.connection.is_applier() {
             return Ok(());
         }
-        let option = if !(self.security_context().is_connection_admin() && !self.is_system) {
+        let option = if !self.security_context().is_connection_admin() || self.is_system {
             "--read-only"
         } else if modes.super_read_only {
             "--super-read-only"
