@@ -23,6 +23,8 @@ build-pgo: ## Build the self-contained dist/rutile with profile-guided optimizat
 	scripts/pgo-build.sh
 
 run: ## Build and start a database, and print how to connect.
+	@test -e $(CARGO_TARGET_DIR)/release/rutile || \
+		echo "The first build takes 25 to 50 minutes on two cores, and 25 more if RocksDB has to be compiled."
 	@scripts/setup.sh run
 	cargo build --release --locked --workspace --bin rutile
 	@exec $(CARGO_TARGET_DIR)/release/rutile playground $(RUN_ARGS)
