@@ -50,7 +50,7 @@ pub(super) struct Backlog {
     /// The changes of running transactions, by the address of each.
     running: HashMap<usize, (Weak<OnceCell<Transaction>>, Changes)>,
     /// The changes since each partition's last visit.
-    changes: Changes,
+    pub changes: Changes,
     pub paused_until: HashMap<PartitionId, Instant>,
     written_at: Option<Instant>,
 }

@@ -45,7 +45,7 @@ async fn pages_of_a_full_read_have_each_row_once() {
         );
         keys.extend(response.pairs.into_iter().map(|pair| pair.key));
         request.start_key = response.end_key;
-        pages = pages + 1;
+        pages += 1;
     }
     assert!(pages > 2 && keys.iter().eq(&expected), "{} keys in {pages} pages", keys.len());
 }
