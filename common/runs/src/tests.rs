@@ -14,7 +14,7 @@ type Record = (Vec<u8>, u64, Vec<u8>);
 /// The prefix of all keys.
 const PREFIX: &[u8] = b"p";
 
-/// Where a run is stored.
+/// The storage of a run.
 #[derive(Clone, Copy, Debug)]
 enum Place {
     Memory,

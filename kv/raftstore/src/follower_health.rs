@@ -1,4 +1,4 @@
-//! What a leader knows about the state of its followers.
+//! A leader's view of the state of its followers.
 
 use std::time::Duration;
 

@@ -39,7 +39,7 @@ pub(super) fn leader_preferences(
     leader_state.scheduling.affinity.lock().leader_preferences(preference, now_ms)
 }
 
-/// Chooses the preferred node anew, and stores the record if the choice has changed.
+/// Chooses the preferred node again, and stores the record if the choice has changed.
 pub(super) async fn update(roster: &Roster, leader_state: &LeaderState) -> Result<()> {
     // No heartbeat may renew a node's lease between the decision to replace it and the write.
     let _guard = leader_state.nodes_lock.lock().await;

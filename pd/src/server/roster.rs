@@ -1,4 +1,4 @@
-//! What a PD member knows about itself and the other members: their ids, addresses and releases.
+//! The members of PD, including this process: their ids, addresses and releases.
 //!
 //! The knowledge has two sources. The replicated records are durable, but this member's copy may be behind.
 //! An *introduction*, which a member sends when it connects, is current, but is kept only in memory.

@@ -342,7 +342,8 @@ mod tests {
 
     #[test]
     fn statements_belong_to_the_open_transaction() {
-        let (now, mut events) = (Instant::now(), SessionEvents::new(Instant::now()));
+        let now = Instant::now();
+        let mut events = SessionEvents::new(Instant::now());
         run(&mut events, "BEGIN");
         let isolation = "SERIALIZABLE".into();
         events

@@ -127,10 +127,13 @@ impl SlowLog {
     /// Fails if the log file cannot be written.
     pub fn check(&self, settings: &SlowLogSettings) -> io::Result<()> {
         let current = std::sync::Arc::clone(&self.settings.lock());
-        match settings.enabled && settings.to_file {
-            true if *current != *settings => open(&settings.path).map(drop),
-            false if current.path != settings.path => check_path(&settings.path),
-            _ => Ok(()),
+        let writes_file = settings.enabled && settings.to_file;
+        if writes_file && *current != *settings {
+            open(&settings.path).map(drop)
+        } else if !writes_file && current.path != settings.path {
+            check_path(&settings.path)
+        } else {
+            Ok(())
         }
     }
 

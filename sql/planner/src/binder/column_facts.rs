@@ -1,4 +1,4 @@
-//! What the binder knows about columns beyond their types, by column id.
+//! The properties of columns other than their types, by column id.
 //!
 //! Result metadata is tracked through query blocks, derived tables and set operations. Its rules are in
 //! [`rutile_expr::result_metadata`].

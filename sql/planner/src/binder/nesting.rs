@@ -19,14 +19,14 @@ pub(super) struct IgnoredParts {
     pub columns: bool,
 }
 
-/// How deeply the binder is nested, and what the query blocks hand to each other on the way in and out.
+/// The binder's nesting depth, and the state that passes between an outer and an inner query block.
 #[derive(Default)]
 pub(super) struct Nesting {
     /// Number of enclosing queries.
     query_depth: usize,
     /// Number of enclosing expressions and set operations, including those outside the view being bound.
     levels: usize,
-    /// What is ignored of the next query block.
+    /// The parts of the next query block that are ignored.
     ignored: IgnoredParts,
     /// The tables of the FROM clause being bound that a locking clause can name.
     lockable: Vec<LockableTable>,

@@ -12,7 +12,7 @@ use super::variable_scales::VariableScales;
 use crate::plan::exprs::column_expr;
 use crate::plan::schema::OutputColumn;
 
-/// What a statement does with user variables. All names are in lower case.
+/// A statement's use of user variables. All names are in lower case.
 #[derive(Default)]
 pub(super) struct UserVariables {
     /// The variables that the statement assigns anywhere. They are read again for each row.

@@ -17,7 +17,7 @@ use crate::source::Source;
 /// Time for which a cursor waits for an event. An idle source sends a heartbeat every second.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// What the source's heartbeats mean to a cursor. They are never returned as events.
+/// The meaning of the source's heartbeats for a cursor. They are never returned as events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Heartbeats {
     /// A heartbeat restarts the timeout, and tells how far the log has been sent.
@@ -109,7 +109,7 @@ fn is_heartbeat(event: &Event) -> bool {
     kind::HEARTBEATS.contains(&event.header().event_type_raw())
 }
 
-/// What an event tells about the structure of the log.
+/// The role of an event in the structure of the log.
 enum Landmark {
     Format,
     /// The log continues in this file, at this offset.
@@ -130,7 +130,7 @@ struct Tracker {
     offset: u64,
     /// The last offset in `file` that an event has named.
     known_offset: u64,
-    /// Where the log continues, if the last event was a rotation.
+    /// The position at which the log continues, if the last event was a rotation.
     rotation: Option<(String, u64)>,
     /// Whether a format description has arrived. Until then, the library leaves the checksum in each event,
     /// where it would become part of a file's name.

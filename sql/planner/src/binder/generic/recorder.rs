@@ -47,7 +47,7 @@ fn limit_slot_range(value: u64, is_offset: bool) -> Option<RangeInclusive<u64>> 
     fits_slot.then(|| low..=value.max(LIMIT_SMALL_MAX) * LIMIT_FACTOR_MAX)
 }
 
-/// What has been recorded so far about the statement of a generic plan.
+/// The recording in progress for the statement of a generic plan.
 pub(super) struct RecorderState<'a> {
     pub(super) text: ShapedText<'a>,
     /// False while a statement is prepared, because its parameters have no values yet.
