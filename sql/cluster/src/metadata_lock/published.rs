@@ -88,8 +88,8 @@ pub(super) enum TicketState {
 }
 
 /// The place of a request among the requests of equal priority. Requests are ordered by the timestamp at
-/// which their owner began to wait for this lock, and then by the unique timestamp at which it asked for its
-/// first lock.
+/// which their owner began to wait for this lock, and then by the unique timestamp at which the whole wait
+/// began. One wait can cover several locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Turn(pub u64, pub u64);
 
