@@ -104,7 +104,9 @@ impl WindowAggregate {
         let mut results = ColumnBuilder::new(field_type, spans.len());
         match self {
             WindowAggregate::Count => {
-                let row_state = |row: usize| i64::from(args[0].is_valid(row));
+                // The array of an untyped NULL has no null buffer, so it would report its rows as valid.
+                let nulls = args[0].logical_nulls();
+                let row_state = |row: usize| i64::from(nulls.as_ref().is_none_or(|it| it.is_valid(row)));
                 let fold = WindowFold { empty: 0, lift: row_state, combine: |a, b| a + b };
                 let sum =
                     fold.slide(carry.take().unwrap_or(0), spans, |count| results.push(&Datum::Int(count)))?;
