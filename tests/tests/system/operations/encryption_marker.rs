@@ -25,14 +25,14 @@ const ROTATE: &str = "ALTER INSTANCE ROTATE INNODB MASTER KEY";
 
 /// The source files that create temporary files, as the fault `keep-temporary-files` puts them into their names.
 const TEMPORARY_FILES: [&str; 8] = [
-    "kv-src-copr-spill",
+    "kv-copr-src-spill",
     "client-src-feed-sorter",
-    "client-src-spill-run",
+    "runs-src-run",
     "binlog-src-service-rows",
     "executor-src-bulk-sort",
     "executor-src-context-local_file",
     "executor-src-context-row_buffer",
-    "expr-src-spill",
+    "operators-src-spill",
 ];
 /// A part of the path of each other kind of file, with the tag that it holds without encryption.
 const NAMED_FILES: [(&str, &str); 9] = [
