@@ -290,7 +290,10 @@ pub fn words(args: &[&str]) -> Vec<String> {
     args.iter().map(ToString::to_string).collect()
 }
 
-/// The four ports of a playground with one store.
+/// Number of stores for which [`Ports`] has room.
+const PLAYGROUND_STORES_MAX: usize = 3;
+
+/// The ports of a playground. Its further stores listen on the ports after `kv`.
 #[derive(Debug, Clone, Copy)]
 pub struct Ports {
     pub sql: u16,
@@ -306,8 +309,7 @@ impl Ports {
     ///
     /// Fails if no ports are free.
     pub fn free() -> Result<Ports> {
-        // A playground's second store listens on the port after `kv`.
-        let [sql, status, pd, kv, _] = ports::free()?;
+        let [sql, status, pd, kv, ..] = ports::free::<{ 3 + PLAYGROUND_STORES_MAX }>()?;
         Ok(Ports { sql, status, pd, kv })
     }
 
@@ -384,6 +386,12 @@ impl Playground {
     }
 
     fn start_in(temp: tempfile::TempDir, args: &[&str]) -> Result<Playground> {
+        if let Some(stores) = args.iter().skip_while(|arg| **arg != "--kv").nth(1) {
+            ensure!(
+                stores.parse::<usize>()? <= PLAYGROUND_STORES_MAX,
+                "no ports are allocated for {stores} stores"
+            );
+        }
         let permit = Permit::acquire(Weight::Light);
         let ports = Ports::free()?;
         let data_dir = temp.path().join("data");
