@@ -132,24 +132,8 @@ pub fn stable_top_n(
 /// Wraps a stream as an operator input that can be executed once.
 #[must_use]
 pub fn input(stream: Batches, schema: SchemaRef) -> Arc<dyn ExecutionPlan> {
-    input_with(stream, EquivalenceProperties::new(schema))
-}
-
-/// Like [`input`], for the probe side of an outer hash join, whose unmatched rows must keep their positions.
-/// DataFusion moves unmatched rows to the end of their batch unless the input is sorted, so this input claims
-/// to be sorted.
-#[must_use]
-pub fn input_in_order(stream: Batches, schema: SchemaRef) -> Arc<dyn ExecutionPlan> {
-    let ordering = schema.fields().first().map(|field| {
-        [PhysicalSortExpr { expr: Arc::new(Column::new(field.name(), 0)), options: SortOptions::default() }]
-    });
-    input_with(stream, EquivalenceProperties::new_with_orderings(schema, ordering))
-}
-
-fn input_with(stream: Batches, equivalences: EquivalenceProperties) -> Arc<dyn ExecutionPlan> {
-    let schema = Arc::clone(equivalences.schema());
     let properties = PlanProperties::new(
-        equivalences,
+        EquivalenceProperties::new(Arc::clone(&schema)),
         Partitioning::UnknownPartitioning(1),
         EmissionType::Incremental,
         Boundedness::Bounded,

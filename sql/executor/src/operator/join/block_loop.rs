@@ -2,9 +2,6 @@
 //!
 //! Both sides are buffered. Each block of the outer side is then joined with the whole inner side. The outer
 //! side is the preserved side, so whether a row has a match is known at the end of its block.
-//!
-//! DataFusion's own fallback is not used: it executes the left input twice, and loses the unmatched rows of a right join
-//! if the last left batch is the one that fills the memory.
 
 use std::sync::Arc;
 
@@ -16,6 +13,7 @@ use rutile_operators::memory_pool::{may_buffer, working_bytes};
 use rutile_types::batch_size::row_bytes_max;
 
 use super::matcher::{INDEX_BYTES_PER_ROW, Matcher};
+use super::replay;
 use crate::context::RowBuffer;
 use crate::operator::cooperative::with_yielding;
 use crate::operator::small_input::Buffered;
@@ -24,27 +22,16 @@ use crate::operator::{ExecContext, RowStream};
 /// Upper bound on the size of a value, apart from the bytes of a string.
 const VALUE_BYTES_MAX: usize = 40;
 
-/// Reads the left side until it ends or no longer fits in memory. Rows are charged as the in-memory join will charge
-/// them, which is the matcher if `is_for_matcher` is set, and otherwise DataFusion's.
-pub(super) async fn read_left(
-    mut rows: RowStream,
-    is_for_matcher: bool,
-    ctx: &ExecContext,
-) -> Result<Buffered> {
+/// Reads the left side until it ends or no longer fits in memory. Rows are charged as their table will be.
+pub(super) async fn read_left(mut rows: RowStream, ctx: &ExecContext) -> Result<Buffered> {
     let mut memory = ctx.statement.memory.reserve();
     let mut batches = Vec::new();
     let mut counter = RecordBatchMemoryCounter::new();
     while let Some(batch) = rows.try_next().await? {
-        let bytes = if is_for_matcher {
-            counter.count_batch(&batch) + batch.num_rows() * INDEX_BYTES_PER_ROW
-        } else {
-            // DataFusion keeps one bit for each row.
-            batch.get_array_memory_size() + batch.num_rows().div_ceil(8)
-        };
+        let bytes = counter.count_batch(&batch) + batch.num_rows() * INDEX_BYTES_PER_ROW;
         batches.push(batch);
         if !may_buffer(&ctx.statement.memory, memory.bytes(), bytes) || memory.grow(bytes).is_err() {
-            let read = futures::stream::iter(batches.into_iter().map(Ok));
-            return Ok(Buffered::Large(read.chain(rows).boxed()));
+            return Ok(Buffered::Large(replay(batches).chain(rows).boxed()));
         }
     }
     Ok(Buffered::Small(batches))

@@ -1,5 +1,5 @@
-//! Joins batches directly. This is much cheaper to set up than one of DataFusion's operators, and sizes each output
-//! batch by the width of its rows.
+//! The hash join and the nested loop join, which is a hash join without keys. Each output batch is sized by the
+//! width of its rows.
 //!
 //! One side is held in memory as a [`Table`], and batches of the other side probe it. The result has the order of
 //! a nested loop: the probe rows in their order, each with its matches in the order of the table. If the
@@ -73,7 +73,8 @@ pub(super) struct JoinSpec<'p> {
     pub on: &'p [(Expr, Expr)],
     pub null_equal: bool,
     pub filter: &'p [Expr],
-    /// Whether the left side probes. Only [`Matcher::join`] supports a preserved side that does not probe.
+    /// Whether the left side probes. A preserved side that does not probe is output by
+    /// [`Matcher::rows_after_last_probe`].
     pub probes_with_left: bool,
 }
 
@@ -121,6 +122,7 @@ impl Matcher {
             1 => batches.swap_remove(0),
             _ => concat_batches(&self.table_schema, &batches)?,
         };
+        drop(batches);
         let count = rows.num_rows();
         let keys = self.keys(&self.table_keys, &rows)?;
         let is_hashed = count > UNHASHED_ROWS_MAX && !keys.is_empty();
@@ -168,17 +170,37 @@ impl Matcher {
         self.table(batches)
     }
 
-    /// Joins each batch of `rows` with a table.
+    /// Returns whether the table is empty, and the join therefore has no output, whatever the probe side holds.
+    pub(super) fn has_no_output(&self, table: &Table) -> bool {
+        table.rows.num_rows() == 0 && matches!(self.kind, JoinKind::Inner | JoinKind::Semi)
+    }
+
+    /// Joins the whole probe side with a table.
     pub(super) fn join(self: Arc<Self>, table: Arc<Table>, rows: RowStream) -> RowStream {
-        let last = self.table_kind.map(|kind| (Arc::clone(&self), Arc::clone(&table), kind));
-        let last = futures::stream::iter(last).flat_map(|(matcher, table, kind)| {
-            let count = table.rows.num_rows();
-            let step = rows_per_batch(table.row_bytes_max);
-            let part = move |start| matcher.preserved_rows(&table, start..count.min(start + step), kind);
-            futures::stream::iter((0..count).step_by(step).map(part))
-        });
-        let joined = rows.map(move |batch| self.probe(&table, batch?).map(futures::stream::iter));
-        joined.try_flatten().chain(last).boxed()
+        let joined = self.probe_stream(&table, rows);
+        if self.table_kind.is_none() {
+            return joined;
+        }
+        joined.chain(self.rows_after_last_probe(&table)).boxed()
+    }
+
+    /// Joins a part of the probe side with a table. Parts may be joined concurrently, and more than once.
+    pub(super) fn probe_stream(self: &Arc<Self>, table: &Arc<Table>, rows: RowStream) -> RowStream {
+        let matcher = Arc::clone(self);
+        let table = Arc::clone(table);
+        rows.map(move |batch| matcher.probe(&table, batch?).map(futures::stream::iter)).try_flatten().boxed()
+    }
+
+    /// Returns the output for a preserved table, such as its unmatched rows. The stream must be polled only after
+    /// the whole probe side has been joined.
+    pub(super) fn rows_after_last_probe(self: &Arc<Self>, table: &Arc<Table>) -> RowStream {
+        let Some(kind) = self.table_kind else { return futures::stream::empty().boxed() };
+        let matcher = Arc::clone(self);
+        let table = Arc::clone(table);
+        let count = table.rows.num_rows();
+        let step = rows_per_batch(table.row_bytes_max);
+        let part = move |start| matcher.preserved_rows(&table, start..count.min(start + step), kind);
+        futures::stream::iter((0..count).step_by(step).map(part)).boxed()
     }
 
     /// Returns the output for some rows of a preserved table that is known only after the last probe.
@@ -238,7 +260,7 @@ impl Matcher {
 }
 
 /// Returns what a left, semi, anti or mark join outputs after the last probe for some `rows` of its preserved side.
-pub(super) fn preserved_output(
+fn preserved_output(
     rows: &RecordBatch,
     matched: BooleanArray,
     kind: JoinKind,

@@ -1,30 +1,23 @@
 //! Join operators: hash join and merge join for equi-joins, and otherwise a nested loop join over one side
-//! held in memory, whole or in blocks. Small inputs are joined by the `matcher`, and large ones by DataFusion's operators.
-//! DataFusion's operators have a fixed number of rows per batch, so the matcher also joins large inputs whose
-//! rows can be very wide.
+//! held in memory, whole or in blocks. The `matcher` runs the hash joins and nested loop joins of every size.
+//! Only the merge join is DataFusion's.
 
 pub mod apply;
 mod block_loop;
 pub mod index_join;
 mod matcher;
 mod null_aware;
-mod parallel;
 pub(crate) mod runtime_filter;
-pub(crate) mod spill;
+mod spill;
 
 use std::sync::Arc;
 
-use arrow::array::{Array, BooleanArray};
 use arrow::compute::SortOptions;
 use arrow::datatypes::Schema as ArrowSchema;
 use arrow::record_batch::RecordBatch;
 use datafusion_common::{JoinSide, JoinType, NullEquality};
-use datafusion_execution::TaskContext;
-use datafusion_physical_plan::ExecutionPlan;
+use datafusion_physical_plan::joins::SortMergeJoinExec;
 use datafusion_physical_plan::joins::utils::{ColumnIndex, JoinFilter, JoinOn};
-use datafusion_physical_plan::joins::{
-    CrossJoinExec, HashJoinExec, NestedLoopJoinExec, PartitionMode, SortMergeJoinExec,
-};
 use futures::{StreamExt, TryStreamExt};
 use rutile_error::Result;
 use rutile_expr::Expr;
@@ -40,14 +33,10 @@ use rutile_types::array;
 use rutile_types::batch_size::{BATCH_ROWS_MAX, rows_per_batch};
 
 use self::matcher::{JoinSpec, Matcher};
-use super::cooperative::with_yielding;
 use super::explain::OriginalNodes;
 use super::small_input::Buffered;
-use super::{ExecContext, RowStream, small_input};
+use super::{ExecContext, RowStream, parallel, small_input};
 use crate::operator;
-
-/// Number of rows that a nested loop join compares with the other side at a time.
-const LOOP_ROWS_MAX: usize = 64;
 
 pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     if ctx.demand.is_some() {
@@ -83,7 +72,7 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
                     let mut side = (*lookup.plan).clone();
                     index_join::set_keys(&mut side, index_join::lookup_keys(&lookup.keys, &batches, &ctx)?)?;
                     register_copy(&side, true);
-                    let build_rows = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
+                    let build_rows = replay(batches);
                     return run_hash_join(&join, (build_rows, operator::open(&side, &ctx)?), &schema, &ctx);
                 }
             },
@@ -116,11 +105,17 @@ fn hash_join_on_demand(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) 
     run_hash_join(&join, sides, &plan.schema, ctx)
 }
 
-/// Joins a build and a probe stream with the matcher if both are small, and otherwise with `join_large`.
-/// `follows_probe` says that the matcher's probe side is the probe stream.
+/// Returns a stream of batches that have been buffered.
+fn replay(batches: Vec<RecordBatch>) -> RowStream {
+    futures::stream::iter(batches.into_iter().map(Ok)).boxed()
+}
+
+/// Joins a build and a probe stream in the order of a nested loop if both are small. Otherwise it calls
+/// `join_large`, which keeps only the build side in memory, and can spill. `follows_probe` says that the matcher's
+/// probe side is the probe stream.
 ///
-/// If few rows are needed, the probe stream may then have any size. DataFusion's joins read ahead to fill their
-/// output batches, which would read and lock rows that are not needed.
+/// If few rows are needed, the probe stream may have any size, because it is not buffered. Buffering would read
+/// and lock rows that are not needed.
 fn by_size(
     matcher: Arc<Matcher>,
     (build, probe): (RowStream, RowStream),
@@ -130,9 +125,6 @@ fn by_size(
 ) -> RowStream {
     let streams_probe = follows_probe && ctx.has_demand();
     let statement = Arc::clone(&ctx.statement);
-    let replay = |batches: Vec<RecordBatch>| -> RowStream {
-        futures::stream::iter(batches.into_iter().map(Ok)).boxed()
-    };
     let joined = async move {
         let build = match small_input::read(build, &statement).await? {
             Buffered::Small(batches) => batches,
@@ -202,57 +194,35 @@ fn loop_matcher(
     Matcher::new(&spec, schema.arrow(), ctx)
 }
 
-/// Returns the declared length of the strings in a pair of rows, unless they can be very wide.
-fn declared_pair_bytes(left: &PhysicalPlan, right: &PhysicalPlan) -> Option<usize> {
-    Some(left.schema.declared_row_bytes()? + right.schema.declared_row_bytes()?)
-}
-
-/// Hash-joins the build and probe streams with the whole build side in memory. `row_bytes` is the size of the widest
-/// output row.
-pub(crate) fn in_memory(
+/// Hash-joins a build side that fits into memory with the probe stream. Parallel jobs share one hash table.
+fn hash_join_in_memory(
     join: &HashJoin,
-    (build, probe): (RowStream, RowStream),
-    row_bytes: usize,
+    build: Vec<RecordBatch>,
+    probe: RowStream,
     schema: &SchemaRef,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
-    let build = adapter::input(build, join.build_and_probe().0.schema.arrow());
-    let operator = hash_operator(join, join.kind, (build, probe_input(join, probe)), None, ctx)?;
-    output(Arc::new(operator), row_bytes, schema, ctx)
+    let matcher = hash_matcher(join, join.build_right, schema, ctx);
+    let table = matcher.table(build)?;
+    if matcher.has_no_output(&table) {
+        // The probe side is neither read nor locked.
+        return Ok(futures::stream::empty().boxed());
+    }
+    if !suits_jobs(join, ctx) {
+        return Ok(matcher.join(table, probe));
+    }
+    let preserved_rows = matcher.rows_after_last_probe(&table);
+    let joined = parallel::flat_map(probe, parallel::MORSEL_ROWS_MAX, ctx, move |morsel, _| {
+        Ok(matcher.probe_stream(&table, morsel))
+    });
+    Ok(joined.chain(preserved_rows).boxed())
 }
 
-/// Builds DataFusion's operator for the conditions of `join`. It outputs the columns of `projection`, or else all.
-fn hash_operator(
-    join: &HashJoin,
-    kind: JoinKind,
-    (build, probe): (Arc<dyn ExecutionPlan>, Arc<dyn ExecutionPlan>),
-    projection: Option<Vec<usize>>,
-    ctx: &ExecContext,
-) -> Result<HashJoinExec> {
-    let null_aware = kind == JoinKind::NullAwareAnti;
-    let mut on = keys(join, ctx);
-    let mut sides = [(&*join.left, JoinSide::Left), (&*join.right, JoinSide::Right)];
-    let mut kind = join_type(kind);
-    if join.build_right {
-        on.iter_mut().for_each(|(l, r)| std::mem::swap(l, r));
-        sides = [(&*join.left, JoinSide::Right), (&*join.right, JoinSide::Left)];
-        kind = kind.swap();
-    }
-    let residual = condition(&join.filter, sides, ctx);
-    let nulls = if join.null_equal { NullEquality::NullEqualsNull } else { NullEquality::NullEqualsNothing };
-    let mode = PartitionMode::CollectLeft;
-    // DataFusion builds on the left side.
-    HashJoinExec::try_new(build, probe, on, residual, &kind, projection, mode, nulls, null_aware)
-        .map_err(from_datafusion)
-}
-
-/// Wraps the probe side of a hash join, so that the order of the result does not depend on the sizes of its batches.
-fn probe_input(join: &HashJoin, rows: RowStream) -> Arc<dyn ExecutionPlan> {
-    let schema = join.build_and_probe().1.schema.arrow();
-    match join.kind {
-        JoinKind::Right => adapter::input_in_order(rows, schema),
-        _ => adapter::input(rows, schema),
-    }
+/// Returns whether a hash join should probe in [parallel jobs](parallel).
+fn suits_jobs(join: &HashJoin, ctx: &ExecContext) -> bool {
+    parallel::is_allowed(ctx)
+        && join.filter.iter().all(parallel::can_evaluate)
+        && join.on.iter().all(|(left, right)| parallel::can_evaluate(left) && parallel::can_evaluate(right))
 }
 
 /// Returns the join keys of the left and right sides.
@@ -274,8 +244,18 @@ fn merge_join(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<
     let nulls = NullEquality::NullEqualsNothing;
     let operator = SortMergeJoinExec::try_new(left, right, keys(join, ctx), residual, kind, order, nulls)
         .map_err(from_datafusion)?;
-    let row_bytes = declared_pair_bytes(&join.left, &join.right).unwrap_or(usize::MAX);
-    output(Arc::new(operator), row_bytes, schema, ctx)
+    // The operator fixes the number of rows per batch in advance, so it goes by the declared lengths.
+    let declared = join.left.schema.declared_row_bytes().zip(join.right.schema.declared_row_bytes());
+    let task = match rows_per_batch(declared.map_or(usize::MAX, |(left, right)| left + right)) {
+        BATCH_ROWS_MAX => ctx.task(),
+        rows => task_context_with_batches(&ctx.statement.memory, rows),
+    };
+    let schema = schema.arrow();
+    let renamed = adapter::execute(Arc::new(operator), &task)?.map(move |batch| {
+        let batch = batch?;
+        array::from_arrays(&schema, batch.columns().to_vec(), batch.num_rows())
+    });
+    Ok(renamed.boxed())
 }
 
 pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
@@ -303,12 +283,14 @@ fn run_loop_join(
     ctx: ExecContext,
 ) -> RowStream {
     let joined = async move {
-        let is_for_matcher = declared_pair_bytes(&join.left, &join.right).is_none();
-        let left = block_loop::read_left(left, is_for_matcher, &ctx).await?;
-        match left {
+        match block_loop::read_left(left, &ctx).await? {
             Buffered::Small(batches) => {
-                let left = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
-                loop_join_in_memory(&join, (left, right), &schema, &ctx)
+                let matcher = loop_matcher(&join, false, &schema, &ctx);
+                let table = matcher.table(batches)?;
+                if matcher.has_no_output(&table) {
+                    return Ok(futures::stream::empty().boxed());
+                }
+                Ok(matcher.join(table, right))
             }
             Buffered::Large(left) => {
                 let probes_with_left = join.kind == JoinKind::Right;
@@ -318,81 +300,6 @@ fn run_loop_join(
         }
     };
     futures::stream::once(joined).try_flatten().boxed()
-}
-
-/// Joins the left and right streams with the whole left side in memory.
-fn loop_join_in_memory(
-    join: &LoopJoin,
-    (left, right): (RowStream, RowStream),
-    schema: &SchemaRef,
-    ctx: &ExecContext,
-) -> Result<RowStream> {
-    let Some(row_bytes) = declared_pair_bytes(&join.left, &join.right) else {
-        let matcher = loop_matcher(join, false, schema, ctx);
-        let joined = async move {
-            let table = matcher.read_table(left).await;
-            table.map(|table| matcher.join(table, right))
-        };
-        return Ok(futures::stream::once(joined).try_flatten().boxed());
-    };
-    let left = adapter::input(left, join.left.schema.arrow());
-    let right = with_yielding(in_slices(right), ctx);
-    let right = adapter::input(right, join.right.schema.arrow());
-    if join.kind == JoinKind::Inner && join.filter.is_empty() {
-        return output(Arc::new(CrossJoinExec::new(left, right)), row_bytes, schema, ctx);
-    }
-    let condition = join_filter(&join.filter, &join.left, &join.right, ctx);
-    let operator = NestedLoopJoinExec::try_new(left, right, condition, &join_type(join.kind), None)
-        .map_err(from_datafusion)?;
-    output(Arc::new(operator), row_bytes, schema, ctx)
-}
-
-/// Splits batches into small slices. Each row is compared with the whole other side, and the task cannot
-/// yield within a batch.
-fn in_slices(rows: RowStream) -> RowStream {
-    let slices = |batch: Result<RecordBatch>| {
-        let starts = match &batch {
-            Ok(batch) => (0..batch.num_rows().max(1)).step_by(LOOP_ROWS_MAX),
-            Err(_) => (0..1).step_by(1),
-        };
-        let slice = move |start: usize| {
-            let batch = batch.clone()?;
-            Ok(batch.slice(start, LOOP_ROWS_MAX.min(batch.num_rows() - start)))
-        };
-        futures::stream::iter(starts.map(slice))
-    };
-    rows.flat_map(slices).boxed()
-}
-
-/// Runs the operator, with batches that suit rows of `row_bytes`, and converts them to the plan's schema.
-fn output(
-    operator: Arc<dyn ExecutionPlan>,
-    row_bytes: usize,
-    schema: &SchemaRef,
-    ctx: &ExecContext,
-) -> Result<RowStream> {
-    let schema = schema.arrow();
-    let rows = adapter::execute(operator, &task_for_rows(row_bytes, ctx))?;
-    let renamed = rows.map(move |batch| {
-        let batch = batch?;
-        let mut columns = batch.columns().to_vec();
-        // DataFusion outputs the mark column as a boolean.
-        if let Some(last) = columns.last_mut()
-            && let Some(marks) = last.as_any().downcast_ref::<BooleanArray>()
-        {
-            *last = rutile_expr::expr::eval::bools_to_ints(marks);
-        }
-        array::from_arrays(&schema, columns, batch.num_rows())
-    });
-    Ok(renamed.boxed())
-}
-
-/// Returns a task context whose batches suit rows of `row_bytes`.
-fn task_for_rows(row_bytes: usize, ctx: &ExecContext) -> Arc<TaskContext> {
-    match rows_per_batch(row_bytes) {
-        BATCH_ROWS_MAX => ctx.task(),
-        rows => task_context_with_batches(&ctx.statement.memory, rows),
-    }
 }
 
 fn join_type(kind: JoinKind) -> JoinType {
@@ -413,37 +320,22 @@ fn join_filter(
     right: &PhysicalPlan,
     ctx: &ExecContext,
 ) -> Option<JoinFilter> {
-    condition(conditions, [(left, JoinSide::Left), (right, JoinSide::Right)], ctx)
-}
-
-/// Builds a join filter over the concatenated columns of two inputs, each assigned to a side of the operator.
-fn condition(
-    conditions: &[Expr],
-    inputs: [(&PhysicalPlan, JoinSide); 2],
-    ctx: &ExecContext,
-) -> Option<JoinFilter> {
-    let predicate = conjunction(conditions, ctx)?;
-    let [(first, first_side), (second, second_side)] = inputs;
-    let split = first.schema.len();
+    let predicate = rutile_expr::registry::connect(&ctx.eval, "and", conditions.to_vec()).ok()?;
+    let split = left.schema.len();
     let used = predicate.columns();
     let column = |position: &usize| match position.checked_sub(split) {
-        Some(index) => ColumnIndex { index, side: second_side },
-        None => ColumnIndex { index: *position, side: first_side },
+        Some(index) => ColumnIndex { index, side: JoinSide::Right },
+        None => ColumnIndex { index: *position, side: JoinSide::Left },
     };
-    let first = first.schema.arrow();
-    let second = second.schema.arrow();
+    let left = left.schema.arrow();
+    let right = right.schema.arrow();
     let field = |position: &usize| match position.checked_sub(split) {
-        Some(index) => second.field(index).clone(),
-        None => first.field(*position).clone(),
+        Some(index) => right.field(index).clone(),
+        None => left.field(*position).clone(),
     };
     let schema = ArrowSchema::new(used.iter().map(field).collect::<Vec<_>>());
     let columns = used.iter().map(column).collect();
     let compact = predicate
         .map_columns(&|position| used.iter().position(|column| *column == position).unwrap_or(position));
     Some(JoinFilter::new(PhysicalExpression::predicate(compact, &ctx.eval), columns, Arc::new(schema)))
-}
-
-/// Returns the conjunction of `conditions`.
-fn conjunction(conditions: &[Expr], ctx: &ExecContext) -> Option<Expr> {
-    rutile_expr::registry::connect(&ctx.eval, "and", conditions.to_vec()).ok()
 }

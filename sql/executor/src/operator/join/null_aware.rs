@@ -1,57 +1,32 @@
 //! The hash join for `NOT IN` with operands that can be NULL.
 //!
-//! A single NULL on the right side affects all rows, so the join cannot be partitioned as it is. For large inputs, the
-//! NULLs are therefore handled here, around a plain anti join that can spill and run in parallel.
+//! A single NULL on the right side affects all rows, so the join cannot be partitioned as it is. The NULLs are
+//! therefore handled here, around a plain anti join that can spill and run in parallel.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::array::Array;
-use arrow::compute::{concat_batches, filter_record_batch, is_not_null};
+use arrow::compute::{filter_record_batch, is_not_null};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::logical::JoinKind;
 use rutile_planner::plan::physical::HashJoin;
 use rutile_types::array;
 
-use super::{in_memory, parallel, spill};
-use crate::operator::small_input::{self, Buffered};
-use crate::operator::{ExecContext, RowStream};
+use super::spill;
+use crate::operator::{ExecContext, RowStream, small_input};
 
 /// Joins the two sides. The left one is the build side.
 pub(super) fn run(
     join: &HashJoin,
-    (left, right): (RowStream, RowStream),
+    sides: (RowStream, RowStream),
     schema: &SchemaRef,
     ctx: &ExecContext,
 ) -> RowStream {
-    let join = join.without_inputs();
-    let schema = Arc::clone(schema);
-    let ctx = ctx.without_demand();
-    let is_one_equality = join.on.len() == 1 && join.filter.is_empty() && !join.null_equal;
-    let joined = async move {
-        let left: RowStream = match small_input::read_up_to(usize::MAX, left).await? {
-            Buffered::Large(left) if is_one_equality => {
-                return as_anti_join(join, (left, right), schema, ctx).await;
-            }
-            Buffered::Large(left) => left,
-            Buffered::Small(batches) => {
-                let rows = concat_batches(&join.left.schema.arrow(), &batches)?;
-                let is_parallel = is_one_equality
-                    && rows.num_rows() > 0
-                    && join.right.rows > small_input::ROWS_MAX as f64
-                    && parallel::suits(&join, &ctx);
-                let left: RowStream = futures::stream::iter([Ok(rows)]).boxed();
-                if is_parallel {
-                    return as_anti_join(join, (left, right), schema, ctx).await;
-                }
-                left
-            }
-        };
-        in_memory(&join, (left, right), 0, &schema, &ctx)
-    };
+    let joined = as_anti_join(join.without_inputs(), sides, Arc::clone(schema), ctx.without_demand());
     futures::stream::once(joined).try_flatten().boxed()
 }
 
@@ -61,8 +36,18 @@ async fn as_anti_join(
     schema: SchemaRef,
     ctx: ExecContext,
 ) -> Result<RowStream> {
-    let (first, right) = small_input::peek(right).await?;
-    if first.is_none() {
+    let ([(left_key, right_key)], [], false) = (&join.on[..], &join.filter[..], join.null_equal) else {
+        return Err(Error::internal("the condition of a null-aware join must be one equality"));
+    };
+    let left_key = left_key.clone();
+    let right_key = right_key.clone();
+    let (first_left, left) = small_input::peek(left).await?;
+    if first_left.is_none() {
+        // The right side is neither read nor locked.
+        return Ok(left);
+    }
+    let (first_right, right) = small_input::peek(right).await?;
+    if first_right.is_none() {
         let output = schema.arrow();
         let rename = move |batch: Result<RecordBatch>| {
             let batch = batch?;
@@ -70,7 +55,6 @@ async fn as_anti_join(
         };
         return Ok(left.map(rename).boxed());
     }
-    let (left_key, right_key) = join.on[0].clone();
     let eval = Arc::clone(&ctx.eval);
     let left = left.map(move |batch| -> Result<RecordBatch> {
         let batch = batch?;

@@ -7,9 +7,8 @@
 use std::sync::Arc;
 
 use arrow::array::UInt32Array;
-use arrow::compute::{BatchCoalescer, concat_batches, take_record_batch};
+use arrow::compute::{BatchCoalescer, take_record_batch};
 use arrow::datatypes::SchemaRef;
-use arrow::record_batch::RecordBatch;
 use datafusion_common::hash_utils::{RandomState, create_hashes};
 use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
@@ -22,12 +21,13 @@ use rutile_operators::error::from_datafusion;
 use rutile_operators::memory_pool::may_buffer;
 use rutile_planner::plan::SchemaRef as PlanSchemaRef;
 use rutile_planner::plan::physical::HashJoin;
-use rutile_types::batch_size::{BATCH_ROWS_MAX, row_bytes_max, string_bytes};
+use rutile_types::batch_size::{BATCH_ROWS_MAX, string_bytes};
 
-use crate::operator::{ExecContext, RowStream, join};
+use super::matcher::INDEX_BYTES_PER_ROW;
+use super::{hash_join_in_memory, replay};
+use crate::operator::{ExecContext, RowStream};
 
-/// The build side spills when it exceeds the remaining memory divided by this, which leaves room for its hash
-/// table.
+/// The build side spills when its rows or their hash index exceed the remaining memory divided by this.
 const MEMORY_DIVISOR: usize = 3;
 /// Number of partitions per side.
 const PARTITIONS: usize = 32;
@@ -40,7 +40,7 @@ const FILE_BYTES_MAX: usize = 64 << 20;
 const DEPTH_MAX: u64 = 2;
 
 /// Joins the build and probe streams, spilling if necessary. `depth` is the current level of repartitioning.
-pub(crate) fn run(
+pub(super) fn run(
     join: Arc<HashJoin>,
     (mut build, probe): (RowStream, RowStream),
     schema: PlanSchemaRef,
@@ -56,29 +56,17 @@ pub(crate) fn run(
         let bytes_max = || statement.share_bytes().saturating_sub(used_before).max(floor) / MEMORY_DIVISOR;
         let mut counter = RecordBatchMemoryCounter::new();
         let mut bytes = 0;
+        let mut index_bytes = 0;
         let mut buffered = Vec::new();
-        while bytes <= bytes_max() || depth == DEPTH_MAX {
+        while bytes.max(index_bytes) <= bytes_max() || depth == DEPTH_MAX {
             let Some(batch) = build.next().await else {
                 drop(memory);
-                // An empty build side repeats no row. It may decide the result, and the probe side is then neither read nor locked.
-                let is_empty = buffered.iter().map(RecordBatch::num_rows).all(|rows| rows == 0);
-                let declared = join.build_and_probe().1.schema.declared_row_bytes();
-                let Some(probe_bytes) = declared.or(is_empty.then_some(0)) else {
-                    let matcher = join::hash_matcher(&join, join.build_right, &schema, &ctx);
-                    return matcher.table(buffered).map(|table| matcher.join(table, probe));
-                };
-                let row_bytes = probe_bytes + buffered.iter().map(row_bytes_max).max().unwrap_or(0);
-                // DataFusion would join several batches in reverse order.
-                let rows = concat_batches(&join.build_and_probe().0.schema.arrow(), &buffered)?;
-                if !is_empty && join::parallel::suits(&join, &ctx) {
-                    return join::parallel::run(join, (rows, probe), row_bytes, schema, ctx);
-                }
-                let build_rows = futures::stream::iter([Ok(rows)]).boxed();
-                return join::in_memory(&join, (build_rows, probe), row_bytes, &schema, &ctx);
+                return hash_join_in_memory(&join, buffered, probe, &schema, &ctx);
             };
             let batch = batch?;
             let batch_bytes = counter.count_batch(&batch);
             bytes += batch_bytes;
+            index_bytes += batch.num_rows() * INDEX_BYTES_PER_ROW;
             buffered.push(batch);
             if depth == DEPTH_MAX {
                 memory.resize(bytes)?;
@@ -93,7 +81,7 @@ pub(crate) fn run(
             let key = |(left, right): &(Expr, Expr)| if is_left { left.clone() } else { right.clone() };
             join.on.iter().map(key).collect::<Vec<_>>()
         };
-        let build = futures::stream::iter(buffered.into_iter().map(Ok)).chain(build).boxed();
+        let build = replay(buffered).chain(build).boxed();
         let build = split(build, keys(true), build_plan.schema.arrow(), depth, &ctx).await?;
         drop(memory);
         let probe = split(probe, keys(false), probe_plan.schema.arrow(), depth, &ctx).await?;
