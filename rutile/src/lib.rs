@@ -49,9 +49,7 @@ pub fn run(cli: Cli, runtime: &tokio::runtime::Runtime) -> Result<()> {
             Some(Command::Sql(args)) => processes::sql(&args).await,
             Some(Command::Ctl(args)) => ctl::run(&args).await,
             Some(Command::Import(args)) => match &args.follow {
-                Some(url) => {
-                    Box::pin(rutile_migrate::follow(url, &args.to, args.jobs)).await.map_err(Into::into)
-                }
+                Some(url) => rutile_migrate::follow(url, &args.to, args.jobs).await.map_err(Into::into),
                 None => rutile_import::run(&args).await.map_err(Into::into),
             },
             Some(Command::Migrate(command)) => migrate::run(&command).await,

@@ -1,5 +1,6 @@
 //! `rutile migrate`, and the temporary playground that its `check` needs.
 
+use futures::future::LocalBoxFuture;
 use rutile_base::signals::StopSignals;
 use rutile_migrate::args::MigrateCommand;
 use rutile_migrate::check::Check;
@@ -15,11 +16,13 @@ use crate::playground::Playground;
 ///
 /// Fails if the command does, or finds a problem.
 pub async fn run(command: &MigrateCommand) -> Result<()> {
-    let rehearse = async |check: Check| {
-        let outcome = run_on_playground(&check).await;
-        outcome.map_err(|error| ImportError::Import(error.to_string()))
-    };
-    Ok(Box::pin(rutile_migrate::run(command, rehearse)).await?)
+    Ok(rutile_migrate::run(command, rehearse).await?)
+}
+
+fn rehearse(check: Check) -> LocalBoxFuture<'static, rutile_transfer::error::Result<()>> {
+    Box::pin(async move {
+        run_on_playground(&check).await.map_err(|error| ImportError::Import(error.to_string()))
+    })
 }
 
 async fn run_on_playground(check: &Check) -> Result<()> {

@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use rutile_transfer::error::Result;
 use rutile_transfer::load::TableLoad;
@@ -125,62 +126,65 @@ fn boxed<'a>(
 /// # Errors
 ///
 /// Fails if a source cannot be read or parsed, the checkpoint is unusable, or the server rejects a statement.
-pub async fn run(args: &ImportArgs) -> Result<()> {
-    let sources = Sources::find(args)?;
-    let server = RemoteServer::from_args(&args.to)?;
-    let progress = ImportProgress::default();
-    for file in sources.files() {
-        progress.expect_bytes(file.metadata().map_or(0, |metadata| metadata.len()));
-    }
-    let plan = DumpPlan::check(&sources, args, &progress)?;
-    let names = SourceNames::of_target(&server).await?;
-    let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources, names.case)?;
-    let is_resumed = checkpoint.count() > 0;
-    if is_resumed {
-        progress.print_line(&format!(
-            "{} tables are already imported ({})",
-            checkpoint.count(),
-            args.checkpoint.display()
-        ));
-    }
-    let jobs = args.jobs.max(1);
-    let used_names = SourceNames::new(names.case);
-    let import = Arc::new(Import {
-        args: args.clone(),
-        server,
-        jobs,
-        progress,
-        checkpoint,
-        plan,
-        names,
-        used_names,
-        is_resumed,
-    });
-    let start = Instant::now();
-    import.progress.show();
-    let subject: Vec<_> = args.sources.iter().map(|path| path.display().to_string()).collect();
-    let result = import.progress.run_reported(&import.server, &subject.join(", "), import.run(sources)).await;
-    import.progress.end();
-    match result {
-        Ok(()) => {
-            let rows = import.progress.rows();
-            let tables = counted(import.checkpoint.count(), "table");
-            let seconds = start.elapsed().as_secs_f64();
-            import.progress.print_line(&format!("{rows} rows, {tables} in {seconds:.1} s"));
-            import.checkpoint.remove();
-            Ok(())
+pub fn run(args: &ImportArgs) -> LocalBoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let sources = Sources::find(args)?;
+        let server = RemoteServer::from_args(&args.to)?;
+        let progress = ImportProgress::default();
+        for file in sources.files() {
+            progress.expect_bytes(file.metadata().map_or(0, |metadata| metadata.len()));
         }
-        Err(error) => {
-            match import.checkpoint.count() {
-                0 => import.checkpoint.remove(),
-                count => {
-                    let path = import.args.checkpoint.display();
-                    import.progress.print_line(&format!(
-                        "{count} tables were imported; rerun the command to resume ({path})"
-                    ));
-                }
+        let plan = DumpPlan::check(&sources, args, &progress)?;
+        let names = SourceNames::of_target(&server).await?;
+        let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources, names.case)?;
+        let is_resumed = checkpoint.count() > 0;
+        if is_resumed {
+            progress.print_line(&format!(
+                "{} tables are already imported ({})",
+                checkpoint.count(),
+                args.checkpoint.display()
+            ));
+        }
+        let jobs = args.jobs.max(1);
+        let used_names = SourceNames::new(names.case);
+        let import = Arc::new(Import {
+            args: args.clone(),
+            server,
+            jobs,
+            progress,
+            checkpoint,
+            plan,
+            names,
+            used_names,
+            is_resumed,
+        });
+        let start = Instant::now();
+        import.progress.show();
+        let subject: Vec<_> = args.sources.iter().map(|path| path.display().to_string()).collect();
+        let result =
+            import.progress.run_reported(&import.server, &subject.join(", "), import.run(sources)).await;
+        import.progress.end();
+        match result {
+            Ok(()) => {
+                let rows = import.progress.rows();
+                let tables = counted(import.checkpoint.count(), "table");
+                let seconds = start.elapsed().as_secs_f64();
+                import.progress.print_line(&format!("{rows} rows, {tables} in {seconds:.1} s"));
+                import.checkpoint.remove();
+                Ok(())
             }
-            Err(error)
+            Err(error) => {
+                match import.checkpoint.count() {
+                    0 => import.checkpoint.remove(),
+                    count => {
+                        let path = import.args.checkpoint.display();
+                        import.progress.print_line(&format!(
+                            "{count} tables were imported; rerun the command to resume ({path})"
+                        ));
+                    }
+                }
+                Err(error)
+            }
         }
-    }
+    })
 }

@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
+use futures::future::LocalBoxFuture;
 use mysql_async::Row;
 use mysql_async::prelude::Queryable;
 use rutile_replication::scope::Scope;
@@ -33,47 +34,54 @@ const NOTICE_TIME: Duration = Duration::from_secs(5);
 const DRAIN_STALL_MAX: Duration = Duration::from_secs(15);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a command. `rehearse` must run a check on a temporary server.
-pub async fn run(command: &MigrateCommand, rehearse: impl AsyncFnOnce(Check) -> Result<()>) -> Result<()> {
-    match command {
-        MigrateCommand::Check(args) => rehearse(Check::open(args).await?).await,
-        MigrateCommand::Start(args) => start(args).await,
-        MigrateCommand::Status(args) => status(args).await,
-        MigrateCommand::Verify(args) => super::verify::run(args).await,
-        MigrateCommand::Replay(args) => super::replay::run(args).await,
-        MigrateCommand::Cutover(args) => cutover::run(args).await,
-        MigrateCommand::Promote(args) => promote(args).await,
-        MigrateCommand::Stop(args) => {
-            let control = JobControl::new(args)?;
-            control.stop().await?;
-            say(&describe(&control.job().await?));
-            Ok(())
+/// Runs a check on a temporary server.
+type Rehearsal = fn(Check) -> LocalBoxFuture<'static, Result<()>>;
+
+/// Runs a command.
+pub fn run(command: &MigrateCommand, rehearse: Rehearsal) -> LocalBoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        match command {
+            MigrateCommand::Check(args) => rehearse(Check::open(args).await?).await,
+            MigrateCommand::Start(args) => start(args).await,
+            MigrateCommand::Status(args) => status(args).await,
+            MigrateCommand::Verify(args) => super::verify::run(args).await,
+            MigrateCommand::Replay(args) => super::replay::run(args).await,
+            MigrateCommand::Cutover(args) => cutover::run(args).await,
+            MigrateCommand::Promote(args) => promote(args).await,
+            MigrateCommand::Stop(args) => {
+                let control = JobControl::new(args)?;
+                control.stop().await?;
+                say(&describe(&control.job().await?));
+                Ok(())
+            }
+            MigrateCommand::Discard(args) => {
+                let control = JobControl::new(args)?;
+                control.stop().await?;
+                let status = control.job().await?;
+                control.reset().await?;
+                let state = if status.is_copied { "writable" } else { "incomplete, and should be dropped" };
+                say(&format!("the job is discarded; its databases are {state}"));
+                Ok(())
+            }
         }
-        MigrateCommand::Discard(args) => {
-            let control = JobControl::new(args)?;
-            control.stop().await?;
-            let status = control.job().await?;
-            control.reset().await?;
-            let state = if status.is_copied { "writable" } else { "incomplete, and should be dropped" };
-            say(&format!("the job is discarded; its databases are {state}"));
-            Ok(())
-        }
-    }
+    })
 }
 
 /// Runs `rutile import --follow`.
-pub async fn follow(url: &str, to: &ServerArgs, jobs: usize) -> Result<()> {
-    let args = MigrateStartArgs {
-        from: SourceArgs { source: Some(url.to_owned()), ..SourceArgs::default() },
-        to: to.clone(),
-        position: None,
-        jobs: Some(jobs as u64),
-        range_rows: None,
-        no_accounts: false,
-        ignore_lower_case_table_names: false,
-        detach: false,
-    };
-    start(&args).await
+pub fn follow<'a>(url: &'a str, to: &'a ServerArgs, jobs: usize) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let args = MigrateStartArgs {
+            from: SourceArgs { source: Some(url.to_owned()), ..SourceArgs::default() },
+            to: to.clone(),
+            position: None,
+            jobs: Some(jobs as u64),
+            range_rows: None,
+            no_accounts: false,
+            ignore_lower_case_table_names: false,
+            detach: false,
+        };
+        start(&args).await
+    })
 }
 
 fn describe(status: &ReplicaStatus) -> String {

@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use futures::future::LocalBoxFuture;
 use mysql_async::OptsBuilder;
 use mysql_async::prelude::Queryable;
 use rutile_replication::definitions;
@@ -103,32 +104,36 @@ impl Check {
     }
 
     /// Runs the check on a new, empty server, and prints the report. Fails if the report has a problem.
-    pub async fn run(&self, temporary: SocketAddr) -> Result<()> {
-        let source = &self.source;
-        let scope = &self.scope;
-        let databases = &self.databases;
-        let temporary = secure(temporary).await?;
-        let mut findings = Findings::default();
-        let mut conn = source.connect().await?;
-        prerequisites::check_source(source, &self.settings, &mut findings).await?;
-        let objects = definitions::list(&mut conn, databases).await?;
-        prerequisites::check_names(source, scope, &objects, self.cluster.as_ref(), &mut findings).await?;
-        let schema = objects::create_definitions(source, scope, &objects, &temporary, &mut findings).await?;
-        way_back::check(source, databases, &objects, &schema, &temporary, &mut findings).await?;
-        settings::compare(source, &temporary, self.cluster.as_ref(), &mut findings).await?;
-        if self.settings.copies_accounts {
-            objects::create_accounts(source, scope, &temporary, self.cluster.as_ref(), &mut findings).await?;
-        }
-        statements::try_all(source, scope, &self.samples, &temporary, &mut findings).await?;
+    pub fn run(&self, temporary: SocketAddr) -> LocalBoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let source = &self.source;
+            let scope = &self.scope;
+            let databases = &self.databases;
+            let temporary = secure(temporary).await?;
+            let mut findings = Findings::default();
+            let mut conn = source.connect().await?;
+            prerequisites::check_source(source, &self.settings, &mut findings).await?;
+            let objects = definitions::list(&mut conn, databases).await?;
+            prerequisites::check_names(source, scope, &objects, self.cluster.as_ref(), &mut findings).await?;
+            let schema =
+                objects::create_definitions(source, scope, &objects, &temporary, &mut findings).await?;
+            way_back::check(source, databases, &objects, &schema, &temporary, &mut findings).await?;
+            settings::compare(source, &temporary, self.cluster.as_ref(), &mut findings).await?;
+            if self.settings.copies_accounts {
+                objects::create_accounts(source, scope, &temporary, self.cluster.as_ref(), &mut findings)
+                    .await?;
+            }
+            statements::try_all(source, scope, &self.samples, &temporary, &mut findings).await?;
 
-        let problems = findings.count(Level::Problem);
-        let warnings = counted(findings.count(Level::Warning), "warning");
-        let _ = write!(std::io::stdout(), "{findings}");
-        if problems > 0 {
-            return Err(Error::Import(format!("found {} and {warnings}", counted(problems, "problem"))));
-        }
-        say(&format!("No problems found; {warnings}."));
-        Ok(())
+            let problems = findings.count(Level::Problem);
+            let warnings = counted(findings.count(Level::Warning), "warning");
+            let _ = write!(std::io::stdout(), "{findings}");
+            if problems > 0 {
+                return Err(Error::Import(format!("found {} and {warnings}", counted(problems, "problem"))));
+            }
+            say(&format!("No problems found; {warnings}."));
+            Ok(())
+        })
     }
 }
 
