@@ -22,12 +22,19 @@ build: libraries ## Build release/rutile and the test tools in the target direct
 build-pgo: ## Build the self-contained dist/rutile with profile-guided optimization.
 	scripts/pgo-build.sh
 
-run: ## Build and start a database, and print how to connect.
-	@test -e $(CARGO_TARGET_DIR)/release/rutile || \
-		echo "The first build takes 25 to 50 minutes on two cores, and 25 more if RocksDB has to be compiled."
+ifeq ($(filter-out 0,$(QUICK)),)
+RUN_PROFILE := release
+FIRST_BUILD := 25 to 50 minutes on two cores, and 25 more if RocksDB has to be compiled. QUICK=1 builds a slow server sooner
+else
+RUN_PROFILE := quick
+FIRST_BUILD := 10 to 15 minutes on two cores, and more if RocksDB has to be compiled
+endif
+
+run: ## Build and start a database, and print how to connect. Option: QUICK=1, an unoptimized build for a first look.
+	@test -e $(CARGO_TARGET_DIR)/$(RUN_PROFILE)/rutile || echo "The first build takes $(FIRST_BUILD)."
 	@scripts/setup.sh run
-	cargo build --release --locked --workspace --bin rutile
-	@exec $(CARGO_TARGET_DIR)/release/rutile playground $(RUN_ARGS)
+	cargo build --profile $(RUN_PROFILE) --locked --workspace --bin rutile
+	@exec $(CARGO_TARGET_DIR)/$(RUN_PROFILE)/rutile playground $(RUN_ARGS)
 
 # In the release profile, Clippy shares the procedural macros and the C libraries with the other builds.
 lint: libraries ## Check formatting and Clippy's lints.

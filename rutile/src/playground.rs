@@ -25,6 +25,9 @@ use crate::ports::{self, Port, join_host_port};
 use crate::release;
 use crate::status_port::{self, StatusListeners};
 
+const UNOPTIMIZED_NOTICE: &str =
+    "This build is not optimized, and is very slow. `make run` builds the fast one.\n";
+
 /// A running playground.
 pub struct Playground {
     pd: rutile_pd::Server,
@@ -205,8 +208,9 @@ impl Playground {
         let password =
             self.sql.sql.root_password().map(|password| format!(" -p\n{}", root_password_notice(password)));
         let kv: Vec<String> = kv.iter().map(|addr| dial_address(*addr).to_string()).collect();
+        let notice = if cfg!(debug_assertions) { UNOPTIMIZED_NOTICE } else { "" };
         format!(
-            "Rutile {} is ready.\n  SQL      mysql -h {} -P {} -u root{}\n  KV       PD at {}, stores at {}\n  Console  {console}/\n  Status   {console}/status\n  Data     {}\nCtrl-C stops it.",
+            "Rutile {} is ready.\n  SQL      mysql -h {} -P {} -u root{}\n  KV       PD at {}, stores at {}\n  Console  {console}/\n  Status   {console}/status\n  Data     {}\n{notice}Ctrl-C stops it.",
             env!("CARGO_PKG_VERSION"),
             sql.ip(),
             sql.port(),
