@@ -148,7 +148,7 @@ soak-nemesis:
 	$(FAULT_SETTINGS) $(SYSTEM_TEST) -- fault::runs:: --nocapture --test-threads 1
 
 soak-faults:
-	$(FAULT_SETTINGS) $(SYSTEM_TEST) -- fault:: --skip fault::runs:: --include-ignored --nocapture --test-threads 1
+	$(FAULT_SETTINGS) $(SYSTEM_TEST) -- fault:: --skip fault::runs:: --skip previous_release --include-ignored --nocapture --test-threads 1
 
 soak-schema:
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} $(SYSTEM_TEST) -- schema::soak:: --nocapture --test-threads 1
@@ -165,6 +165,7 @@ soak-security:
 soak-upgrade: export RUTILE_PREVIOUS_BIN ?= $(PREVIOUS_BIN)
 soak-upgrade: $(if $(RUTILE_PREVIOUS_BIN),,$(PREVIOUS_BIN))
 	$(SYSTEM_TEST) -- operations::rolling_upgrade::previous_release --ignored
+	$(SYSTEM_TEST) -- fault::takeover::previous_release --ignored
 
 soak-parsers:
 	XML_FUZZ_SECONDS=$${XML_FUZZ_SECONDS:-3600} $(RELEASE_TEST) -p rutile-executor --lib -- load_xml::tests::fuzz

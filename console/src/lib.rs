@@ -8,6 +8,7 @@
 //! - `login` authenticates accounts.
 //! - `pages` renders the results.
 
+pub mod active_jobs;
 pub mod assessment;
 mod charts;
 mod damage;

@@ -2,6 +2,7 @@
 
 use rutile_client::Client;
 use rutile_cluster::peers::Peers;
+use rutile_console::active_jobs;
 use rutile_console::assessment::Assessment;
 use rutile_console::hot_spots;
 use rutile_health::checks::{self, TOPICS};
@@ -36,6 +37,7 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
     let survey = &assessment.survey;
     let mut all_findings = assessment.findings.clone();
     all_findings.extend(hot_spots::findings(&client, survey).await);
+    all_findings.extend(active_jobs::findings(&peers, survey).await);
     say!(
         "cluster {}, release {}, {} processes checked",
         client.cluster_id(),
@@ -55,8 +57,8 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
                     say!("-        backups: no continuous or scheduled backup is running")
                 }
                 "replicas" if assessment.is_on_tikv() => say!("-        replicas: not checked on TiKV"),
-                // Most clusters have no binary log, and hot spots are only shown.
-                "binlog" | "load" => {}
+                // Most clusters have no binary log, and hot spots and jobs are only shown.
+                "binlog" | "load" | "jobs" => {}
                 _ => say!("ok       {topic}"),
             }
         }

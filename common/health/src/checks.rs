@@ -40,6 +40,7 @@ pub const ALL: &[Check] = &[
     BACKUP_BEHIND,
     BINLOG_BEHIND,
     BINLOG_STOPPED,
+    JOB_FAILING,
 ];
 
 /// The topics of the checks, in the order in which they are shown.
@@ -56,6 +57,7 @@ pub const TOPICS: &[&str] = &[
     "accounts",
     "backups",
     "binlog",
+    "jobs",
 ];
 
 /// PD or a region of the catalog has no leader.
@@ -270,6 +272,11 @@ pub const BINLOG_STOPPED: Check = Check::new(
     "binlog",
     "Set rutile_binlog to OFF and then to ON, and provision its replicas and other consumers again.",
 );
+
+/// A background job fails, or an error has stopped it.
+pub const JOB_FAILING: Check =
+    Check::new("job-failing", "jobs", "Remove the cause of the error. SHOW JOBS has the details.")
+        .cluster_wide();
 
 /// Returns the gauge that counts the warnings and the problems of each check, in the Prometheus text format.
 #[must_use]

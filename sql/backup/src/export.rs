@@ -523,8 +523,9 @@ impl SegmentWriter<'_> {
             while !rest.is_empty() {
                 let mut request = definitions::request(self.segment, &rest);
                 request.whole = self.manifest.lock()[&span].is_full;
-                request.max_bytes =
-                    request.max_bytes.min(self.progress.bytes_per_s_max / self.progress.concurrency as u64);
+                request.max_bytes = request.max_bytes.min(
+                    self.progress.limiter.limit().unwrap_or(u64::MAX) / self.progress.concurrency as u64,
+                );
                 request.max_bytes = request.max_bytes.min(file_bytes as u64);
                 let response = self.snapshot.export(request).await?;
                 let block = self.append(&mut file, &response.file);

@@ -39,7 +39,7 @@ pub use self::last::LastBackup;
 pub use self::parquet_export::export_parquet;
 pub use self::policy::StoragePolicy;
 pub use self::restore::{name_case_of, restore};
-pub use self::runner::run_tasks;
+pub use self::runner::BackupTasks;
 pub use self::schedule::Schedule;
 use self::segment::Segment;
 use rutile_error::{Error, Result};

@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
 use rutile_cluster::background_task::BackgroundTask;
+use rutile_cluster::jobs::RateLimiter;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::BackupOptions;
@@ -17,11 +18,10 @@ pub const TRANSFER_BYTES: usize = 32 << 20;
 /// The limits and progress of one backup or restore.
 pub struct BackupProgress {
     pub concurrency: usize,
-    pub bytes_per_s_max: u64,
+    /// Limits the bytes per second.
+    pub limiter: RateLimiter,
     /// Lowers the size of exported blocks and of their files.
     pub file_bytes_max: usize,
-    /// The time at which the data transferred so far is within the rate limit.
-    due: parking_lot::Mutex<Instant>,
     done: AtomicU64,
     total: AtomicU64,
     has_uploaded: AtomicBool,
@@ -31,14 +31,12 @@ impl BackupProgress {
     /// Lowers the concurrency to what fits into half of the memory quota.
     pub fn new(options: &BackupOptions, quota_bytes: usize) -> BackupProgress {
         let concurrency_max = (quota_bytes / 2 / TRANSFER_BYTES).clamp(1, 64) as u64;
+        let limiter = RateLimiter::default();
+        limiter.set_limit(options.mb_per_s.unwrap_or(0).saturating_mul(1 << 20));
         BackupProgress {
             concurrency: options.concurrency.unwrap_or(4).clamp(1, concurrency_max) as usize,
-            bytes_per_s_max: options
-                .mb_per_s
-                .filter(|rate| *rate > 0)
-                .map_or(u64::MAX, |rate| rate.saturating_mul(1 << 20)),
+            limiter,
             file_bytes_max: usize::MAX,
-            due: Instant::now().into(),
             done: AtomicU64::new(0),
             total: AtomicU64::new(0),
             has_uploaded: AtomicBool::new(false),
@@ -64,15 +62,7 @@ impl BackupProgress {
     /// limit.
     pub async fn advance(&self, amount: u64, bytes: u64) {
         self.done.fetch_add(amount, Relaxed);
-        let due = {
-            let mut due = self.due.lock();
-            *due = (*due).max(Instant::now() - TICK)
-                + Duration::from_secs_f64(bytes as f64 / self.bytes_per_s_max as f64);
-            *due
-        };
-        if due > Instant::now() {
-            sleep_until(due).await;
-        }
+        self.limiter.admit(bytes).await;
     }
 
     /// Runs `work`, reporting its progress as a task and in the process list.
@@ -108,9 +98,10 @@ impl BackupProgress {
             loop {
                 (task.done, task.total, task.end) =
                     (self.done.load(Relaxed), self.total.load(Relaxed), ended.borrow_and_update().clone());
+                let report = task.progress();
                 let left =
-                    task.seconds_left().map(|seconds| format!(", {seconds} s left")).unwrap_or_default();
-                let _stage = ctx.eval.stage.enter(format!("{kind}: {}%{left}", task.percent()));
+                    report.seconds_left.map(|seconds| format!(", {seconds} s left")).unwrap_or_default();
+                let _stage = ctx.eval.stage.enter(format!("{kind}: {}%{left}", report.percent.unwrap_or(0)));
                 if let Err(error) = task.save(&ctx.client).await {
                     tracing::debug!(%error, "failed to save {kind} progress");
                 }

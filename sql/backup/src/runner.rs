@@ -1,4 +1,4 @@
-//! Runs the [backup tasks](super::task) on the SQL server to which they are assigned.
+//! The [backup tasks](super::task) as a kind of [job](rutile_cluster::jobs).
 //!
 //! A task names its runner. Another server takes over only when the runner has given up the task or lost its
 //! lease, and a runner stops when either happens. Every change of the record checks the runner. A server that
@@ -12,21 +12,20 @@
 //! safe point that progress renews. If it expires, the log starts again from a full backup, and the task
 //! reports the gap.
 
-use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
 use rutile_catalog::change_cursor::ChangeCursor;
 use rutile_client::Client;
+use rutile_cluster::jobs::{Attempt, Fence, JobKey, JobKind, PendingJob, Placement, Servers};
 use rutile_cluster::records;
 use rutile_cluster::tasks::ClusterTask;
-use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{BackupKind, BackupOptions};
 use rutile_proto::ids::Timestamp;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::incident::Incident;
@@ -38,9 +37,9 @@ use super::storage::BackupStorage;
 use super::task::{self, BackupTask, TaskHolds};
 use super::{RESUME_TTL_S, ServiceSafePoint, backup_error, export, format_utc, is_lost, retention};
 
-/// The pause between log segments, and after a failure.
+/// The pause between log segments, after a failure, and between searches for a first task.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The interval at which a runner reads its task.
+/// The interval at which existing tasks are read.
 const POLL: Duration = Duration::from_secs(1);
 const LEASE_POLL: Duration = Duration::from_millis(100);
 /// Retention runs ten times per period, and at least once in this time.
@@ -52,59 +51,73 @@ const FEED_ATTEMPTS_MAX: u32 = 3;
 /// File size after a failure, which may have been an upload that took longer than a request may.
 const RETRY_FILE_BYTES_MAX: usize = 1 << 20;
 
-/// Runs the tasks while they are assigned to this server, until the future is dropped.
-pub fn run_tasks(catalog: Arc<Catalog>, policy: StoragePolicy) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let mut runners: JoinSet<String> = JoinSet::new();
-        let mut locations: HashSet<String> = HashSet::new();
-        loop {
-            sleep(INTERVAL).await;
-            while let Some(Ok(location)) = runners.try_join_next() {
-                locations.remove(&location);
-            }
-            let tasks = assigned_tasks(&catalog).await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "failed to list the backup tasks; will retry");
-                Vec::new()
+/// The continuous and scheduled backups.
+pub struct BackupTasks {
+    catalog: Arc<Catalog>,
+    policy: StoragePolicy,
+    /// Whether the last poll has found a task.
+    has_tasks: AtomicBool,
+}
+
+impl JobKind for BackupTasks {
+    fn name(&self) -> &'static str {
+        "backup-tasks"
+    }
+
+    fn next_poll(&self) -> BoxFuture<'_, ()> {
+        Box::pin(sleep(if self.has_tasks.load(Ordering::Relaxed) { POLL } else { INTERVAL }))
+    }
+
+    fn pending<'a>(self: Arc<Self>, _: &'a Servers<'_>) -> BoxFuture<'a, Result<Vec<PendingJob>>> {
+        Box::pin(async move {
+            let tasks = BackupTask::list(self.catalog.client()).await?;
+            self.has_tasks.store(!tasks.is_empty(), Ordering::Relaxed);
+            let pending = tasks.into_iter().map(|task| {
+                let key = JobKey::Backup(task.location.clone());
+                let placement =
+                    Placement::HandedOver { task: ClusterTask::ContinuousBackup, owner: task.runner };
+                let generation = task.generation;
+                let tasks = Arc::clone(&self);
+                PendingJob::new(key, placement, |attempt| tasks.resume(task, attempt))
+                    .with_revision(generation)
             });
-            for task in tasks {
-                if locations.insert(task.location.clone()) {
-                    runners.spawn(run_task(Arc::clone(&catalog), policy.clone(), task));
-                }
-            }
-        }
-    })
+            Ok(pending.collect())
+        })
+    }
 }
 
-/// Returns the tasks that this server should run, and the tasks that it has yet to give up.
-async fn assigned_tasks(catalog: &Catalog) -> Result<Vec<BackupTask>> {
-    let mut tasks = BackupTask::list(catalog.client()).await?;
-    let is_assigned =
-        !tasks.is_empty() && catalog.membership().is_assigned(ClusterTask::ContinuousBackup).await?;
-    tasks.retain(|task| is_assigned || task.runner == Some(catalog.membership().server_id()));
-    Ok(tasks)
-}
+impl BackupTasks {
+    pub fn new(catalog: Arc<Catalog>, policy: StoragePolicy) -> BackupTasks {
+        BackupTasks { catalog, policy, has_tasks: AtomicBool::new(false) }
+    }
 
-/// Runs a task until it is redefined, deleted or assigned to another server. Returns its location.
-fn run_task(catalog: Arc<Catalog>, policy: StoragePolicy, task: BackupTask) -> BoxFuture<'static, String> {
-    Box::pin(async move {
+    /// Claims a task, and runs it until it is redefined, deleted or assigned to another server.
+    async fn resume(self: Arc<Self>, task: BackupTask, attempt: Attempt) -> Result<()> {
+        let client = self.catalog.client();
+        let mut fence = None;
+        records::update(client, &task::key(&task.location), |mut stored: Option<BackupTask>| {
+            fence = stored.as_mut().and_then(|stored| Fence::claim(stored, attempt.claimant()).ok());
+            stored
+        })
+        .await?;
+        // The task has been deleted, or another server has claimed it first.
+        let Some(fence) = fence else { return Ok(()) };
         // A task whose URL this server does not accept reports that as its error.
-        let storage = BackupStorage::open(&task.url, &policy).map(|mut storage| {
+        let storage = BackupStorage::open(&task.url, &self.policy).map(|mut storage| {
             storage.key = task.key;
             storage
         });
         let runner = Runner {
-            catalog: &catalog,
-            client: catalog.client(),
+            catalog: &self.catalog,
+            client,
             location: &task.location,
             generation: task.generation,
+            fence,
             storage,
-            holds: TaskHolds::new(catalog.client(), &task.location),
+            holds: TaskHolds::new(client, &task.location),
         };
-        if let Err(error) = catch_panic("a backup task", runner.run()).await {
-            tracing::debug!(%error, "a backup task was interrupted; will retry");
-        }
-        task.location.clone()
-    })
+        runner.run(&attempt).await
+    }
 }
 
 struct Runner<'a> {
@@ -112,21 +125,13 @@ struct Runner<'a> {
     client: &'a Client,
     location: &'a str,
     generation: u64,
+    fence: Fence,
     storage: Result<BackupStorage>,
     holds: TaskHolds<'a>,
 }
 
 impl Runner<'_> {
-    async fn run(&self) -> Result<()> {
-        let server = self.catalog.membership().server_id();
-        let key = task::key(self.location);
-        let Some(seen) = BackupTask::read(self.client, self.location).await? else { return Ok(()) };
-        if let Some(other) = seen.runner.filter(|runner| *runner != server)
-            && self.catalog.membership().live_servers().await?.contains(&other)
-        {
-            return Ok(());
-        }
-        self.replace_runner(&key, seen.runner, Some(server)).await?;
+    async fn run(&self, attempt: &Attempt) -> Result<()> {
         let task = self.task().await?;
         let work = async {
             tokio::join!(
@@ -136,44 +141,35 @@ impl Runner<'_> {
             );
             std::future::pending::<()>().await;
         };
+        // No fence reaches the location, so the runner stops even if it cannot read the registry.
         let lease_lost = async {
             while self.catalog.is_current() {
                 sleep(LEASE_POLL).await;
             }
         };
-        tokio::select! {
+        let ended = tokio::select! {
             biased;
-            () = lease_lost => {}
-            () = self.until_replaced() => {}
-            () = work => {}
-        }
+            () = lease_lost => Err(backup_error("this server has lost its lease")),
+            () = attempt.stopped() => Ok(()),
+            () = work => Ok(()),
+        };
         // BACKUP STOP may have released a safe point just before this runner renewed it.
         task::release_unused(self.client, self.location).await?;
-        self.replace_runner(&key, Some(server), None).await
+        self.release().await?;
+        ended
     }
 
-    async fn replace_runner(&self, key: &[u8], old: Option<u64>, new: Option<u64>) -> Result<()> {
-        records::update(self.client, key, |stored: Option<BackupTask>| {
-            stored.map(|task| if task.runner == old { BackupTask { runner: new, ..task } } else { task })
+    /// Gives up the task, so that the next runner need not wait for the end of this server's lease.
+    async fn release(&self) -> Result<()> {
+        records::update(self.client, &task::key(self.location), |stored: Option<BackupTask>| {
+            stored
+                .map(|task| if self.fence.admits(&task) { BackupTask { runner: None, ..task } } else { task })
         })
         .await
     }
 
-    async fn until_replaced(&self) {
-        loop {
-            sleep(POLL).await;
-            let task = BackupTask::read(self.client, self.location).await;
-            let is_assigned = self.catalog.membership().is_assigned(ClusterTask::ContinuousBackup).await;
-            if task.is_ok_and(|task| task.is_none_or(|task| !self.owns(&task)))
-                || matches!(is_assigned, Ok(false))
-            {
-                return;
-            }
-        }
-    }
-
     fn owns(&self, task: &BackupTask) -> bool {
-        task.generation == self.generation && task.runner == Some(self.catalog.membership().server_id())
+        task.generation == self.generation && self.fence.admits(task)
     }
 
     /// Reads the task. Fails unless this runner owns it.

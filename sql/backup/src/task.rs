@@ -6,6 +6,7 @@
 //! full backup.
 
 use rutile_client::Client;
+use rutile_cluster::jobs::{FencedRecord, TokenKind};
 use rutile_cluster::records;
 use rutile_error::Result;
 use rutile_parser::ast::Backup;
@@ -64,6 +65,18 @@ pub struct BackupTask {
     pub(super) runner: Option<u64>,
     #[serde(default)]
     pub(super) state: TaskState,
+}
+
+impl FencedRecord for BackupTask {
+    const TOKEN_KIND: TokenKind = TokenKind::ServerId;
+
+    fn token(&self) -> Option<u64> {
+        self.runner
+    }
+
+    fn set_token(&mut self, token: u64) {
+        self.runner = Some(token);
+    }
 }
 
 /// The work in progress of a task, and its outcomes.
@@ -171,6 +184,11 @@ impl BackupTask {
     /// Returns whether a late commit or a recovery of the cluster has stopped the task.
     pub fn is_stopped(&self) -> bool {
         self.incident.is_some() || self.is_forked
+    }
+
+    /// Returns whether a scheduled backup waits for its next run.
+    pub fn is_idle(&self) -> bool {
+        self.schedule.is_periodic && self.state.snapshot.is_none() && !self.state.needs_base
     }
 
     /// Returns the error of a part of the task whose last attempt has failed.

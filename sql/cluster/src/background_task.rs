@@ -6,6 +6,7 @@ use rutile_client::Client;
 use rutile_error::Result;
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::ProgressReport;
 use crate::records;
 
 const PREFIX: &[u8] = rutile_proto::reserved::TASKS;
@@ -13,7 +14,7 @@ const HISTORY_SIZE_MAX: usize = 100;
 /// A task that has not reported progress for this long counts as interrupted.
 const HEARTBEAT_TIMEOUT_MS: u64 = 30_000;
 
-/// A long-running task other than a DDL job.
+/// The record of a job that lasts as long as its statement or command. Running that again resumes the work.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct BackgroundTask {
     pub id: u64,
@@ -81,7 +82,8 @@ impl BackgroundTask {
         })
     }
 
-    fn is_running(&self) -> bool {
+    /// Returns whether the task has not ended, and has recently reported progress.
+    pub fn is_running(&self) -> bool {
         self.end.is_none() && now_ms() < self.updated_ms + HEARTBEAT_TIMEOUT_MS
     }
 
@@ -90,19 +92,13 @@ impl BackgroundTask {
         self.end.as_deref().unwrap_or(if self.is_running() { "running" } else { "interrupted" })
     }
 
-    /// Returns the progress in percent. Only a successful task reports 100.
-    pub fn percent(&self) -> u64 {
+    /// Returns the progress. The remaining time of a running task is estimated from its average rate.
+    pub fn progress(&self) -> ProgressReport {
         if self.state() == BackgroundTask::DONE {
-            100
-        } else {
-            (self.done.saturating_mul(100) / self.total.max(1)).min(99)
+            return ProgressReport::succeeded(self.done);
         }
-    }
-
-    /// Estimates the remaining time of a running task from its average rate.
-    pub fn seconds_left(&self) -> Option<u64> {
         let seconds = self.updated_ms.saturating_sub(self.started_ms) as f64 / 1e3;
-        (self.is_running() && self.done > 0)
-            .then(|| (seconds * self.total.saturating_sub(self.done) as f64 / self.done as f64).ceil() as u64)
+        let units_per_s = (self.is_running() && self.done > 0).then(|| self.done as f64 / seconds);
+        ProgressReport::unfinished(self.done, self.total.max(1), units_per_s)
     }
 }

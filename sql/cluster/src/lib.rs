@@ -8,6 +8,7 @@
 //! | [`liveness`] | The lease that keeps this server's locks alive |
 //! | [`peers`] | Calls between servers |
 //! | [`tasks`] | The assignment of background tasks to servers |
+//! | [`jobs`] | The job runner |
 //! | [`background_task`] | The stored progress of backups, restores, imports and exports |
 //! | [`schema_use`] | The table definitions that this server's sessions use |
 //! | [`metadata_lock`] | Metadata locks across servers |
@@ -18,6 +19,7 @@
 
 pub mod auto_increment;
 pub mod background_task;
+pub mod jobs;
 pub mod liveness;
 pub mod membership;
 pub mod metadata_lock;

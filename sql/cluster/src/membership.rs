@@ -38,7 +38,7 @@ use crate::peers::Peers;
 use crate::records::encode;
 use crate::registry::{self, RetainedSizes, ServerEntry, server_key};
 use crate::schema_use::VersionsInUse;
-use crate::tasks::{Candidate, ClusterTask, TaskAssignment};
+use crate::tasks::{Candidate, ClusterTask, ServerView, TaskAssignment};
 
 /// Duration of the schema lease.
 pub const LEASE_MS: u64 = 6_000;
@@ -413,13 +413,9 @@ impl Membership {
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn responsive_servers(&self) -> Result<Vec<u64>> {
-        Ok(self.renewed_within(UNRESPONSIVE_MS).await?.into_iter().map(|server| server.id).collect())
-    }
-
-    /// Returns the servers whose entries are at most `age_ms` old.
-    async fn renewed_within(&self, age_ms: u64) -> Result<Vec<Candidate>> {
         let live = self.live().await?;
-        Ok(candidates(&live, self.client.timestamp().await?.physical_ms(), age_ms))
+        let now_ms = self.client.timestamp().await?.physical_ms();
+        Ok(candidates(&live, now_ms, UNRESPONSIVE_MS).into_iter().map(|server| server.id).collect())
     }
 
     /// Returns whether schema changes are certain to have waited for a read that has just ended. `lease` is
@@ -429,13 +425,21 @@ impl Membership {
         self.has_lease() && self.lease().expirations == lease.expirations
     }
 
-    /// Returns the current assignment of the cluster's background tasks to the responsive servers.
+    /// Reads the registry, and divides the cluster's tasks among its servers. A server without a lease assigns nothing.
     ///
     /// # Errors
     ///
     /// Fails if the server registry cannot be read.
-    pub async fn task_assignment(&self) -> Result<TaskAssignment> {
-        self.assignment_within(UNRESPONSIVE_MS).await
+    pub async fn view(&self) -> Result<ServerView> {
+        let live = self.live().await?;
+        let now_ms = self.client.timestamp().await?.physical_ms();
+        let eligible = if self.has_lease() { &live[..] } else { &[] };
+        let assignment = |age_ms| TaskAssignment::new(self.id, candidates(eligible, now_ms, age_ms));
+        Ok(ServerView {
+            responsive: assignment(UNRESPONSIVE_MS),
+            leased: assignment(LEASE_MS),
+            live: live.iter().map(|(id, _)| *id).collect(),
+        })
     }
 
     /// Returns whether a task is assigned to this server. Two servers may both believe so while the registry
@@ -445,17 +449,7 @@ impl Membership {
     ///
     /// Fails if the server registry cannot be read.
     pub async fn is_assigned(&self, task: ClusterTask) -> Result<bool> {
-        Ok(self.task_assignment().await?.is_local(task))
-    }
-
-    /// Like [`Membership::is_assigned`], for work that is expensive to take over: an unresponsive server is
-    /// replaced only when its lease has expired.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server registry cannot be read.
-    pub async fn is_assigned_undisputed(&self, task: ClusterTask) -> Result<bool> {
-        Ok(self.assignment_within(LEASE_MS).await?.is_local(task))
+        Ok(self.has_lease() && self.view().await?.responsive.is_local(task))
     }
 
     /// Returns the IDs of the servers with a valid lease.
@@ -465,13 +459,6 @@ impl Membership {
     /// Fails if the server registry cannot be read or updated.
     pub async fn live_servers(&self) -> Result<Vec<u64>> {
         Ok(self.live().await?.into_iter().map(|(id, _)| id).collect())
-    }
-
-    /// Divides the tasks among the servers whose entries are at most `age_ms` old. A server without a lease
-    /// assigns nothing.
-    async fn assignment_within(&self, age_ms: u64) -> Result<TaskAssignment> {
-        let servers = if self.has_lease() { self.renewed_within(age_ms).await? } else { Vec::new() };
-        Ok(TaskAssignment::new(self.id, servers))
     }
 }
 

@@ -77,10 +77,41 @@ impl TaskAssignment {
         self.candidates.iter().map(|server| server.id)
     }
 
-    fn server_of(&self, task: ClusterTask) -> Option<u64> {
+    /// Returns the ID of the server to which the task is assigned, unless there is no server.
+    pub fn server_of(&self, task: ClusterTask) -> Option<u64> {
         let chosen =
             self.candidates.iter().max_by_key(|server| (!server.has_wrong_clock, task.weight(server.id)));
         chosen.map(|server| server.id)
+    }
+}
+
+/// How long a server may miss its renewals before its job moves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Patience {
+    /// Until the server is unresponsive, which takes 2 s.
+    Short,
+    /// Until the server's lease has expired, which takes 6 s. This suits jobs whose takeover discards much work.
+    Lease,
+}
+
+/// The registry, as one server has read it at one timestamp.
+#[derive(Debug, Clone)]
+pub struct ServerView {
+    /// The assignment among the responsive servers. It is empty if the reader has no lease.
+    pub(crate) responsive: TaskAssignment,
+    /// The assignment among the servers with a valid lease. It is empty if the reader has no lease.
+    pub(crate) leased: TaskAssignment,
+    /// The servers with a valid lease, whether or not the reader has a lease.
+    pub(crate) live: Vec<u64>,
+}
+
+impl ServerView {
+    /// Returns the assignment of the cluster's tasks.
+    pub fn assignment(&self, patience: Patience) -> &TaskAssignment {
+        match patience {
+            Patience::Short => &self.responsive,
+            Patience::Lease => &self.leased,
+        }
     }
 }
 

@@ -23,6 +23,8 @@ pub mod commands;
 pub mod config;
 pub mod events;
 pub mod instance;
+pub mod job_list;
+pub mod jobs;
 pub mod plan_cache;
 #[cfg(test)]
 pub(crate) mod plan_tests;
@@ -34,6 +36,6 @@ pub mod show;
 #[path = "../../ddl/src/test_context.rs"]
 mod test_context;
 pub mod transaction;
-pub mod ttl;
+mod ttl;
 pub mod variables;
 pub mod xa;

@@ -1,8 +1,8 @@
-//! The host of the replication job: runs it on the assigned server, and reads its status on any.
+//! Replication as a kind of [job](rutile_cluster::jobs), and its status, which any server can read.
 //!
 //! The job itself is a client of the MySQL protocol, in [`rutile_replication`]. Each
 //! attempt gets an epoch, and a port on the loopback interface that admits only a secret user name. The
-//! sessions on that port carry the epoch's [`Fence`].
+//! sessions on that port carry the epoch's [`ReplicaFence`].
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -14,13 +14,14 @@ use parking_lot::Mutex;
 use rutile_base::clock;
 use rutile_base::redact::UserData;
 use rutile_catalog::Catalog;
-use rutile_catalog::meta::replica::{Fence, Progress, Record};
+use rutile_catalog::meta::replica::{Progress, Record, ReplicaFence};
 use rutile_client::Snapshot;
-use rutile_cluster::tasks::ClusterTask;
+use rutile_cluster::jobs::{Attempt, JobKey, JobKind, PendingJob, Placement, Servers};
+use rutile_cluster::tasks::{ClusterTask, Patience};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
-use rutile_replication::host::{Attempt, Failure, HostFuture, ReplicaHost};
+use rutile_replication::host::{AttemptInputs, Failure, HostFuture, ReplicaHost};
 use rutile_schema::model::replica::{
     BinlogPosition, Checkpoint, Hold, ReplicaJob, ReplicaReport, ReplicaState, ReplicaStatus, StatementId,
 };
@@ -34,7 +35,6 @@ use crate::instance::connection::ConnectionHandle;
 
 /// Interval between checks whether this server should run the job.
 const TICK: Duration = Duration::from_millis(250);
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which a report is stored even if it has not changed.
 const HEARTBEAT_MS: u64 = 2_000;
@@ -67,7 +67,7 @@ struct StoredHold {
 pub struct Applier {
     instance: Arc<Instance>,
     job: ReplicaJob,
-    pub(crate) fence: Arc<Fence>,
+    pub(crate) fence: Arc<ReplicaFence>,
     /// The user name that the private port admits.
     user: String,
     connections: Mutex<Vec<Weak<ConnectionHandle>>>,
@@ -162,41 +162,53 @@ impl ReplicaHost for Applier {
     }
 }
 
-/// Runs the job whenever it is started and assigned to this server, until the task is aborted.
-pub fn run(instance: Arc<Instance>, acceptor: Acceptor) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        loop {
-            tokio::time::sleep(TICK).await;
-            let job = instance.catalog.snapshot().replica_job().filter(|job| job.run().is_some()).cloned();
-            let Some(job) = job else { continue };
-            if should_run(&instance, &job).await != Some(true) {
-                continue;
-            }
-            if let Err(error) = catch_panic("replication", attempt(&instance, job, &acceptor)).await {
-                tracing::warn!(error = %UserData(&error), "replication was interrupted; it resumes at its checkpoint");
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-        }
-    })
+/// The job that copies and follows another server.
+pub struct Replication {
+    pub instance: Arc<Instance>,
+    pub acceptor: Acceptor,
 }
 
-/// Returns whether this server should run the job, or `None` if the registry cannot be read.
-async fn should_run(instance: &Instance, job: &ReplicaJob) -> Option<bool> {
-    if instance.drain.closing.is_cancelled() || instance.catalog.snapshot().replica_job() != Some(job) {
-        return Some(false);
+impl JobKind for Replication {
+    fn name(&self) -> &'static str {
+        "replication"
     }
-    // A new attempt repeats the unfinished part of a copy or of a large transaction.
-    instance.catalog.membership().is_assigned_undisputed(ClusterTask::Replication).await.ok()
+
+    fn next_poll(&self) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(TICK))
+    }
+
+    fn pending<'a>(self: Arc<Self>, _: &'a Servers<'_>) -> BoxFuture<'a, Result<Vec<PendingJob>>> {
+        let mut jobs = Vec::new();
+        // The settings of a job cannot change during a run.
+        if let Some(job) = self.instance.catalog.snapshot().replica_job()
+            && let Some(run) = job.run()
+            && !self.instance.drain.closing.is_cancelled()
+        {
+            // A new attempt repeats the unfinished part of a copy or of a large transaction.
+            let placement =
+                Placement::WhileAssigned { task: ClusterTask::Replication, patience: Patience::Lease };
+            let job = job.clone();
+            let resume =
+                move |attempt| async move { replicate(&self.instance, job, &self.acceptor, attempt).await };
+            jobs.push(PendingJob::new(JobKey::Replication, placement, resume).with_revision(run));
+        }
+        Box::pin(std::future::ready(Ok(jobs)))
+    }
 }
 
-/// Runs the job in a new epoch, until it fails or this server should no longer run it.
-async fn attempt(instance: &Arc<Instance>, job: ReplicaJob, acceptor: &Acceptor) -> Result<()> {
+/// Runs the job in a new epoch, until it fails or the attempt is stopped.
+async fn replicate(
+    instance: &Arc<Instance>,
+    job: ReplicaJob,
+    acceptor: &Acceptor,
+    attempt: Attempt,
+) -> Result<()> {
     let client = &instance.client;
     let no_port =
         |error: std::io::Error| Error::internal(format!("cannot listen on the loopback interface: {error}"));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(no_port)?;
     let address = listener.local_addr().map_err(no_port)?;
-    let (fence, progress) = Fence::claim(client, &job).await?;
+    let (fence, progress) = ReplicaFence::claim(client, &job, attempt.claimant()).await?;
     let snapshot = client.snapshot(client.timestamp().await?);
     let state: String = Record::State.read(&snapshot, &job).await?.unwrap_or_default();
     let notes: Vec<String> = Record::Notes.read(&snapshot, &job).await?.unwrap_or_default();
@@ -211,7 +223,7 @@ async fn attempt(instance: &Arc<Instance>, job: ReplicaJob, acceptor: &Acceptor)
         report: Arc::new(Mutex::new(report)),
         notes: Mutex::new(notes),
     });
-    let inputs = Attempt {
+    let inputs = AttemptInputs {
         job: job.clone(),
         checkpoint: Checkpoint { position: progress.position, is_copied: progress.is_copied, state },
         applied_statement: progress.statement,
@@ -229,11 +241,13 @@ async fn attempt(instance: &Arc<Instance>, job: ReplicaJob, acceptor: &Acceptor)
         }
     };
     let reporting = async {
-        while should_run(instance, &job).await != Some(false) {
+        loop {
             if let Err(error) = applier.publish(&mut stored).await {
                 tracing::debug!(%error, "cannot store the replication status");
             }
-            tokio::time::sleep(REPORT_INTERVAL).await;
+            if !attempt.pause(REPORT_INTERVAL).await {
+                return;
+            }
         }
     };
     let failure = tokio::select! {

@@ -1,11 +1,12 @@
-//! The scheduler of row expiry (`TTL`), which runs on one SQL server.
+//! Row expiry (`TTL`). Its scheduler is a [job](rutile_cluster::jobs) that one SQL server runs for all tables.
 //!
-//! A job is one pass over a table. It proceeds in steps, each of which scans a part of the table, deletes the expired
+//! A [`TtlJob`] is one pass over a table. It proceeds in steps, each of which scans a part of the table, deletes the expired
 //! rows in small transactions, and stores the job's record. Tables take turns after each step. Nothing here decides
 //! whether a row may be deleted: [`expire`] checks that under its lock, so servers may overlap and steps may repeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -13,7 +14,10 @@ use rutile_base::redact::UserData;
 use rutile_base::{background, clock};
 use rutile_catalog::meta::ttl_jobs::{self, TtlJob};
 use rutile_catalog::service::now_ms;
-use rutile_cluster::tasks::ClusterTask;
+use rutile_cluster::jobs::{
+    Attempt, JobKey, JobKind, PendingJob, Placement, RateLimiter, Servers, retry_delay,
+};
+use rutile_cluster::tasks::{ClusterTask, Patience};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_executor::dml::expire::{self, ExpiredKeys};
@@ -34,29 +38,12 @@ const BATCH_ROWS_MAX: usize = 256;
 const STEP_TIME_MAX: Duration = Duration::from_secs(10);
 /// The longest rest after a scan or a transaction.
 const REST_MAX: Duration = Duration::from_secs(2);
-const RETRY_DELAY_MS_MAX: i64 = 600_000;
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
 /// A record that is further ahead of the cluster time than this is from before the clocks were set back. The queue is
 /// rebuilt at the same interval.
 const AHEAD_MS_MAX: i64 = 60_000;
 /// The errors of a step that need no attention: a full server, lock conflicts, `read_only`, KILL and schema changes.
 const EXPECTED_ERRORS: [u16; 7] = [1040, 1205, 1213, 1290, 1317, 8027, 8028];
-
-/// Deletes expired rows while row expiry is assigned to this server, until the task is aborted. Each
-/// transaction is registered in `connections`, so that a shutdown waits for it.
-pub fn run(instance: Arc<Instance>, connections: TaskTracker) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let worker = Worker { instance, connections };
-        let mut schedule = None;
-        loop {
-            match worker.tick(&mut schedule).await {
-                Ok(true) => continue,
-                Ok(false) => {}
-                Err(error) => tracing::debug!(%error, "cannot schedule row expiry; retrying"),
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    })
-}
 
 /// Returns the job that a table with this definition goes on with, unless it must start over.
 fn current_job<'j>(job: Option<&'j TtlJob>, ttl: &TtlInfo, now_ms: i64) -> Option<&'j TtlJob> {
@@ -68,7 +55,7 @@ fn due_ms(job: &TtlJob) -> i64 {
     match (&job.cursor, job.failures) {
         (None, _) => job.started_ms.saturating_add(job.ttl.job_interval_ms().unwrap_or(i64::MAX)),
         (Some(_), 0) => job.updated_ms,
-        (Some(_), failures) => job.updated_ms + (500_i64 << failures.min(20)).min(RETRY_DELAY_MS_MAX),
+        (Some(_), failures) => job.updated_ms + retry_delay(failures, RETRY_DELAY_MAX).as_millis() as i64,
     }
 }
 
@@ -105,12 +92,58 @@ impl Schedule {
     }
 }
 
-struct Worker {
+/// The job that deletes the expired rows of all tables.
+pub struct RowExpiry {
     instance: Arc<Instance>,
     connections: TaskTracker,
+    /// Whether the running attempt knows of stored records. It has to delete them even if no table has a TTL any more.
+    has_records: AtomicBool,
 }
 
-impl Worker {
+impl JobKind for RowExpiry {
+    fn name(&self) -> &'static str {
+        "row-expiry"
+    }
+
+    fn next_poll(&self) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(POLL_INTERVAL))
+    }
+
+    fn pending<'a>(self: Arc<Self>, _: &'a Servers<'_>) -> BoxFuture<'a, Result<Vec<PendingJob>>> {
+        let has_tables = self.instance.catalog.snapshot().tables_with(TableKey::Expiring).next().is_some();
+        let mut jobs = Vec::new();
+        if (has_tables || self.has_records.load(Ordering::Relaxed)) && !self.is_paused() {
+            let placement =
+                Placement::WhileAssigned { task: ClusterTask::RowExpiry, patience: Patience::Short };
+            jobs.push(PendingJob::new(JobKey::RowExpiry, placement, |attempt| self.run(attempt)));
+        }
+        Box::pin(std::future::ready(Ok(jobs)))
+    }
+}
+
+impl RowExpiry {
+    /// Each transaction is registered in `connections`, so that a shutdown waits for it.
+    pub fn new(instance: Arc<Instance>, connections: TaskTracker) -> RowExpiry {
+        RowExpiry { instance, connections, has_records: AtomicBool::new(false) }
+    }
+
+    /// Takes steps until the attempt is stopped.
+    async fn run(self: Arc<Self>, attempt: Attempt) -> Result<()> {
+        let mut schedule =
+            Schedule { jobs: ttl_jobs::load(&self.instance.client).await?, ..Schedule::default() };
+        while !attempt.is_stopped() {
+            self.has_records.store(!schedule.jobs.is_empty(), Ordering::Relaxed);
+            if self.is_paused() || !self.tick(&mut schedule).await? {
+                attempt.pause(POLL_INTERVAL).await;
+            }
+        }
+        if !self.is_paused() {
+            // Another server has taken over, or no records are left.
+            self.has_records.store(false, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
     fn is_paused(&self) -> bool {
         let instance = &self.instance;
         let modes = self.instance.modes();
@@ -122,23 +155,10 @@ impl Worker {
             || !instance.catalog.is_current()
     }
 
-    /// Does the next piece of work, and returns whether there was any. `assigned` is `None` on the other servers.
-    async fn tick(&self, assigned: &mut Option<Schedule>) -> Result<bool> {
+    /// Does the next piece of work, and returns whether there was any.
+    async fn tick(&self, schedule: &mut Schedule) -> Result<bool> {
         let catalog = &self.instance.catalog;
         let client = &self.instance.client;
-        let has_tables = catalog.snapshot().tables_with(TableKey::Expiring).next().is_some();
-        let has_records = assigned.as_ref().is_some_and(|schedule| !schedule.jobs.is_empty());
-        if !(has_tables || has_records) || self.is_paused() {
-            return Ok(false);
-        }
-        if !catalog.membership().is_assigned(ClusterTask::RowExpiry).await? {
-            *assigned = None;
-            return Ok(false);
-        }
-        let Some(schedule) = assigned.as_mut() else {
-            *assigned = Some(Schedule { jobs: ttl_jobs::load(client).await?, ..Schedule::default() });
-            return Ok(true);
-        };
         let schema = catalog.snapshot();
         let start_ms = now_ms();
         schedule.refresh(&schema, start_ms);
@@ -165,7 +185,8 @@ impl Worker {
             tracing::warn!(table = %name, code = error.code(), error = %UserData(error), "row expiry failed; retrying");
         }
         job.failures = if result.is_ok() { 0 } else { job.failures.saturating_add(1) };
-        (job.error, job.updated_ms) = (result.err().map(|error| error.to_string()), now_ms());
+        job.error = result.err().map(|error| error.to_string());
+        job.updated_ms = now_ms();
         schedule.queue.insert((due_ms(&job), id));
         schedule.jobs.insert(id, job.clone());
         ttl_jobs::store(client, id, Some(job)).await?;
@@ -186,19 +207,18 @@ impl Worker {
         };
         let step_start = Instant::now();
         let ExpiredKeys { keys, cursor } = scan_expired(&self.instance, table, cutoff, &from).await?;
-        rest(step_start.elapsed(), Duration::ZERO).await;
+        rest(step_start.elapsed()).await;
+        let limiter = RateLimiter::default();
         let mut done = 0;
         let mut batch_rows = BATCH_ROWS_MAX;
         while done < keys.len() {
             if self.is_paused() || (done > 0 && step_start.elapsed() > STEP_TIME_MAX) {
                 return Ok(());
             }
-            let rate = match value_by_name(&self.instance.globals(), "rutile_ttl_delete_rate_limit").as_u64()
-            {
-                0 => u64::MAX,
-                rows_per_s => rows_per_s,
-            };
-            let len = (keys.len() - done).min(batch_rows).min(rate as usize);
+            limiter
+                .set_limit(value_by_name(&self.instance.globals(), "rutile_ttl_delete_rate_limit").as_u64());
+            let rows_per_s = limiter.limit().map_or(usize::MAX, |limit| limit as usize);
+            let len = (keys.len() - done).min(batch_rows).min(rows_per_s);
             let batch = keys[done..done + len].to_vec();
             let rows = ExpiredRows {
                 table: table.id,
@@ -215,7 +235,7 @@ impl Worker {
                 // A locked index entry fails the whole transaction. Halving the batch finds its row.
                 Err(Error::LockNowait) if len > 1 => {
                     batch_rows = len / 2;
-                    rest(start.elapsed(), Duration::ZERO).await;
+                    rest(start.elapsed()).await;
                     continue;
                 }
                 Err(Error::LockNowait) => 0,
@@ -228,7 +248,7 @@ impl Worker {
             job.cursor = Some(expire::key_after(&keys[done - 1]));
             job.deleted += deleted;
             job.skipped += len as u64 - deleted;
-            rest(start.elapsed(), Duration::from_micros(len as u64 * 1_000_000 / rate)).await;
+            tokio::join!(rest(start.elapsed()), limiter.admit(len as u64));
         }
         job.cursor = cursor;
         Ok(())
@@ -236,9 +256,9 @@ impl Worker {
 }
 
 /// Leaves the machine to others after working for some time, and for longer if it is busy. No locks are held meanwhile.
-async fn rest(worked: Duration, at_least: Duration) {
+async fn rest(worked: Duration) {
     let factor: u32 = if background::has_idle_cpu() { 1 } else { 4 };
-    tokio::time::sleep((worked * factor).min(REST_MAX).max(at_least)).await;
+    tokio::time::sleep((worked * factor).min(REST_MAX)).await;
 }
 
 #[cfg(test)]

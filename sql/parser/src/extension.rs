@@ -89,6 +89,7 @@ impl Statement {
                 T::Bindings { .. }
                     | T::CreateResourceGroup(_)
                     | T::DdlJobs { .. }
+                    | T::Jobs
                     | T::RecycleBin
                     | T::Regions(_)
                     | T::ReplicaJob

@@ -11,7 +11,7 @@ use rutile_schema::model::replica::{
 
 /// The inputs of one attempt to run the job. Each attempt has an *epoch* of its own, and can change nothing
 /// once another has begun or the job has been stopped.
-pub struct Attempt {
+pub struct AttemptInputs {
     pub job: ReplicaJob,
     pub checkpoint: Checkpoint,
     /// The last schema change that has taken effect beyond the checkpoint's position.

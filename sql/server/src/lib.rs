@@ -28,27 +28,24 @@ mod timeline;
 mod tls;
 mod wait_limits;
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use rutile_base::{MemoryTracker, cpu, supervisor};
+use rutile_base::{cpu, supervisor};
 use rutile_catalog::Catalog;
 use rutile_client::Client;
 use rutile_client::clock::ClusterClock;
 use rutile_cluster::peers::Peers;
-use rutile_ddl::job::failover;
-use rutile_ddl::job_context::JobHost;
 use rutile_engine::config::Config;
 use rutile_engine::instance::drain::{HANDOVER, Phase};
 use rutile_engine::instance::gc::GcWorker;
-use rutile_engine::instance::{Instance, VERSION, gc_report};
-use rutile_engine::replica;
+use rutile_engine::instance::{Instance, gc_report};
 use rutile_engine::session::serve_explain_requests;
 use rutile_engine::variables::value_by_name;
+use rutile_engine::{jobs, replica};
 use rutile_parser::NameCase;
 use rutile_statistics::worker::StatsWorker;
 use tokio::net::TcpListener;
@@ -176,7 +173,8 @@ impl Server {
             let root_password =
                 root_password.map_err(|e| StartError(format!("cannot set the root password: {e}")))?;
             let ended = instance.shutdown.clone();
-            supervisor::spawn("binlog", Arc::clone(&instance.binlog).run(VERSION, ended.clone()));
+            let mut tasks = vec![supervisor::spawn("binlog", Arc::clone(&instance.binlog).follow_head())];
+            tasks.extend(jobs::start_binlog(&instance));
             if (instance.config.binlog || value_by_name(&instance.globals(), "rutile_binlog").is_on())
                 && !instance.catalog.snapshot().binlog_enabled()
                 && let Err(error) = instance.binlog.enable().await
@@ -188,23 +186,17 @@ impl Server {
             let connections = TaskTracker::new();
             let acceptor =
                 supervisor::spawn("sql-listener", accept(Arc::clone(&shared), listener, connections.clone()));
-            let tasks = vec![
+            let applier = applier_acceptor(Arc::clone(&shared));
+            tasks.extend(jobs::start(&shared.instance, connections.clone(), applier));
+            tasks.extend([
                 supervisor::spawn("clock", clock.follow()),
                 supervisor::spawn(
                     "events",
                     rutile_engine::events::run(Arc::clone(&shared.instance), connections.clone()),
                 ),
                 supervisor::spawn(
-                    "row-expiry",
-                    rutile_engine::ttl::run(Arc::clone(&shared.instance), connections.clone()),
-                ),
-                supervisor::spawn(
                     "lock-holders",
                     Arc::clone(&shared.instance).disconnect_former_lock_holders(),
-                ),
-                supervisor::spawn(
-                    "replication",
-                    replica::run(Arc::clone(&shared.instance), applier_acceptor(Arc::clone(&shared))),
                 ),
                 supervisor::spawn("memory-watch", Arc::clone(&shared.instance).watch_memory()),
                 supervisor::spawn("audit-log", Arc::clone(&shared.instance).tick_audit_log()),
@@ -216,14 +208,7 @@ impl Server {
                 tokio::spawn(Arc::clone(&shared.instance.rsa_key).preload()),
                 supervisor::spawn("gc-report", gc_report::report_health(Arc::clone(&shared.instance))),
                 supervisor::spawn("xa-recovery", Arc::clone(&shared.instance.xa).run_recovery()),
-                supervisor::spawn(
-                    "backup-tasks",
-                    rutile_backup::run_tasks(
-                        Arc::clone(&shared.instance.catalog),
-                        shared.instance.config.storage_policy(),
-                    ),
-                ),
-            ];
+            ]);
             let instance = &shared.instance;
             let gc_worker = GcWorker::new(Arc::clone(instance));
             let gc_worker = supervisor::spawn("sql-gc", gc_worker.run(ended.clone()));
@@ -231,24 +216,8 @@ impl Server {
                 client: instance.client.clone(),
                 catalog: Arc::clone(&instance.catalog),
                 statistics: Arc::clone(&instance.statistics),
-                memory: Arc::clone(&instance.memory),
-                analyzed: HashMap::new(),
             };
-            let jobs = JobHost {
-                catalog: Arc::clone(&instance.catalog),
-                statistics: Arc::clone(&instance.statistics),
-                vector_indexes: Arc::clone(&instance.vector_indexes),
-                memory: Arc::new(MemoryTracker::with_budget(&instance.memory, 0)),
-            };
-            let clones = rutile_backup::clone::resume_abandoned(jobs.clone());
-            let stop = ended.clone();
-            supervisor::spawn("clone-failover", async move {
-                stop.run_until_cancelled(clones).await;
-            });
-            supervisor::spawn("ddl-failover", failover::run(jobs, ended.clone()));
-            let settings = Arc::clone(instance);
-            let statistics =
-                supervisor::spawn("statistics", worker.run(move || settings.auto_analyze(), ended));
+            let statistics = supervisor::spawn("statistics", worker.run(ended));
             Ok(Server {
                 shared,
                 local_addr,

@@ -21,6 +21,7 @@ use rutile_schema::model::{IndexInfo, TableDelta, TableId, TableInfo};
 use rutile_schema::statistics::TableStats;
 use rutile_schema::statistics::model::IndexStats;
 
+use super::history::AnalysisHistory;
 use super::store::{
     self, AnalysisSummary, BATCH_TABLES_MAX, StatsWrite, StoredStats, TableCounts, TableRecord, Update,
 };
@@ -53,6 +54,7 @@ pub struct Statistics {
     generation: AtomicU64,
     /// The statistics version up to which all changes have been applied.
     version: AtomicU64,
+    history: AnalysisHistory,
 }
 
 #[derive(Debug, Default)]
@@ -188,6 +190,11 @@ impl StatsSnapshot {
 }
 
 impl Statistics {
+    /// Returns this server's recent analyses.
+    pub fn history(&self) -> &AnalysisHistory {
+        &self.history
+    }
+
     /// Returns a table's statistics, which are pseudo statistics if it was never analyzed. Returns `None` if
     /// its analysis is neither in `loaded` nor in the cache.
     pub fn try_table_stats(&self, table: &TableInfo, loaded: &[Arc<Analysis>]) -> Option<Arc<TableStats>> {

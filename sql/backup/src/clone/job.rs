@@ -5,20 +5,22 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_catalog::meta::replica::ReplicaAccess;
-use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::leased_locks::LeasedLocks;
 use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::{auto_id, meta};
 use rutile_client::{KvPair, Snapshot};
 use rutile_cluster::auto_increment::sequence::{self, Sequence};
+use rutile_cluster::jobs::{
+    Claimant, Fence, JobGuard, JobKey, JobKind, PendingJob, Placement, RETRY_DELAY, Servers,
+};
 use rutile_cluster::metadata_lock::{LockOwner, LockSet};
-use rutile_cluster::registry;
-use rutile_cluster::tasks::ClusterTask;
+use rutile_ddl::job::failover::Takeover;
 use rutile_ddl::job::{INTERRUPTIONS_MAX, JobOutcome, is_transient, report};
 use rutile_ddl::job_context::JobHost;
 use rutile_ddl::job_context::ownership::JobOwnership;
@@ -29,7 +31,9 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
-use rutile_schema::model::job::{Checkpoint, CloneWork, DdlJob, JobError, JobProgress, JobStage, JobState};
+use rutile_schema::model::job::{
+    Checkpoint, CloneWork, DdlJob, JobError, JobId, JobProgress, JobStage, JobState,
+};
 use rutile_schema::model::{CatalogChange, InfoSchema, SchemaState, TableDelta, TableId, TableInfo};
 use rutile_schema::table::row;
 use tokio::task::JoinHandle;
@@ -38,8 +42,8 @@ use tokio::time::sleep;
 use super::copy::DataCopier;
 use super::{CloneName, ClonePlan, clone_error};
 
-/// Pause before a failed step is repeated, and interval between checks for jobs without an owner.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between checks for clones without an owner.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of warnings in the record of a job.
 const RECORDED_WARNINGS_MAX: usize = 100;
 
@@ -81,23 +85,19 @@ impl CloneRunner {
         Ok(CloneRunner { host, job, work, lock_owner, ownership, progress, is_adopted: false })
     }
 
-    /// Spawns the runner as a task.
-    pub fn start(self, guard: ChangeGuard) -> (Arc<ProgressTracker>, JoinHandle<Result<JobOutcome>>) {
+    /// Spawns the runner as a task, for the statement that has submitted the job.
+    pub fn start(self, guard: JobGuard) -> (Arc<ProgressTracker>, JoinHandle<Result<JobOutcome>>) {
         let progress = Arc::clone(&self.progress);
         let running = tokio::spawn(async move {
-            let report =
-                tokio::spawn(report::run(self.job.clone(), self.host.clone(), Arc::clone(&self.progress)));
-            let done = self.run().await;
-            report.abort();
-            if !self.is_lost()
-                && let Err(error) = self.ownership.release_safe_point().await
-            {
-                tracing::debug!(%error, "failed to remove the service safe point; it will expire");
-            }
-            drop(guard);
-            done
+            let _guard = guard;
+            self.run_to_end().await
         });
         (progress, running)
+    }
+
+    /// Runs the job until it ends or has another owner.
+    fn run_to_end(&self) -> BoxFuture<'_, Result<JobOutcome>> {
+        Box::pin(report::alongside(&self.job, &self.host, &self.progress, self.run()))
     }
 
     fn is_lost(&self) -> bool {
@@ -132,7 +132,7 @@ impl CloneRunner {
                 None if is_transient(&error) || matches!(error, Error::SchemaChanged | Error::Deadlock) => {
                     tracing::info!(job = self.job.id.0, %error, "a clone was interrupted; will retry");
                     let _stage = self.progress.stage().enter(format!("will retry: {error}"));
-                    sleep(RETRY_INTERVAL).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
                 None => (JobState::RolledBack, error),
@@ -363,7 +363,7 @@ impl CloneRunner {
     /// Stops the runner if the job has ended or has another owner. Its client then learns the outcome from
     /// the record.
     fn check_owned(&self, record: Option<&DdlJob>) -> Result<()> {
-        if record.is_some_and(|record| record.server == self.job.server && !record.state.is_finished()) {
+        if record.is_some_and(|record| Fence::of(&self.job).admits(record) && !record.state.is_finished()) {
             return Ok(());
         }
         self.progress.stop(StopReason::OwnershipLost);
@@ -395,7 +395,7 @@ impl CloneRunner {
                 Ok(()) => return true,
                 Err(error) => tracing::info!(job = job.id.0, %error, "failed to record the state of a clone"),
             }
-            sleep(RETRY_INTERVAL).await;
+            sleep(RETRY_DELAY).await;
         }
         false
     }
@@ -413,75 +413,69 @@ impl CloneRunner {
     }
 }
 
-/// Resumes the clones whose owner has died, until the future is dropped.
-pub fn resume_abandoned(host: JobHost) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        // A schema version without unfinished clones. Submitting a clone changes the version.
-        let mut idle_version = None;
-        loop {
-            sleep(RETRY_INTERVAL).await;
-            let version = Some(host.catalog.version());
-            if version == idle_version {
-                continue;
-            }
-            match catch_panic("clone failover", adopt_abandoned(&host)).await {
-                Ok(true) => {}
-                Ok(false) => idle_version = version,
-                Err(error) => tracing::info!(%error, "failed to check for abandoned clones; will retry"),
-            }
-        }
-    })
+/// Clones as a kind of [job](rutile_cluster::jobs).
+pub struct Clones {
+    host: JobHost,
+    /// A schema version without unfinished clones. Submitting a clone changes the version.
+    idle_version: AtomicI64,
 }
 
-/// Takes over abandoned clones. Returns whether any clone is unfinished.
-async fn adopt_abandoned(host: &JobHost) -> Result<bool> {
-    let catalog = &host.catalog;
-    let client = host.catalog.client();
-    let jobs = meta::unfinished_clones(&client.snapshot(Timestamp::MAX)).await?;
-    if jobs.is_empty() {
-        return Ok(false);
+impl Clones {
+    pub fn new(host: JobHost) -> Clones {
+        Clones { host, idle_version: AtomicI64::new(-1) }
     }
-    let assignment = catalog.membership().task_assignment().await?;
-    let is_assigned = assignment.is_local(ClusterTask::JobFailover);
-    let responding: Vec<u64> = assignment.servers().collect();
-    for job in jobs {
-        if (job.server == catalog.membership().server_id()
-            || is_assigned && !responding.contains(&job.server))
-            && let Some(guard) = catalog.register_job(job.id)
-        {
-            adopt(&job, guard, host).await?;
-        }
-    }
-    Ok(true)
-}
 
-async fn adopt(job: &DdlJob, guard: ChangeGuard, host: &JobHost) -> Result<()> {
-    let catalog = &host.catalog;
-    // Progress that the previous owner saves later is only repeated.
-    let newest = catalog.client().snapshot(Timestamp::MAX);
-    let saved = meta::progress(&newest, job.id).await?;
-    let is_orderly = registry::has_stopped_in_order(&newest, job.server).await?;
-    let position = (JobStage::Copying, saved.as_ref().map_or(0, |saved| saved.rows_finished));
-    let mut adopted = None;
-    catalog
-        .change_with_job(Some(job.id), |_, _, record| {
-            adopted = record.filter(|record| record.server == job.server && !record.state.is_finished());
-            let Some(record) = &mut adopted else { return Ok(Vec::new()) };
-            if record.state == JobState::Running
-                && !is_orderly
-                && let Some(work) = record.cloning.as_mut().map(Arc::make_mut)
-            {
-                work.interruptions = work.interruptions.and_one_at(position);
-            }
-            record.server = guard.server;
-            record.state = JobState::Running;
-            Ok(vec![CatalogChange::PutJob(Arc::new(record.clone()))])
-        })
-        .await?;
-    if let Some(job) = adopted {
+    /// Takes a clone over, and runs it.
+    async fn resume(self: Arc<Self>, id: JobId, claimant: Claimant) -> Result<()> {
+        let catalog = &self.host.catalog;
+        let takeover = Takeover::prepare(id, claimant, catalog).await?;
+        let mut adopted = None;
+        let claimed = catalog.change_with_job(Some(id), |_, _, record| {
+            // The clone may have ended, or another server may have taken it over first.
+            let unfinished = record.filter(|record| !record.state.is_finished());
+            let claimed = unfinished.and_then(|record| takeover.claim(record).ok());
+            adopted = claimed.map(|job| DdlJob { state: JobState::Running, ..job });
+            Ok(adopted.iter().map(|job| CatalogChange::PutJob(Arc::new(job.clone()))).collect())
+        });
+        claimed.await?;
+        let Some(job) = adopted else { return Ok(()) };
         tracing::info!(job = job.id.0, kind = job.kind, database = job.database, "resuming a clone");
-        let runner = CloneRunner::new(job, saved, host.clone(), catalog.metadata_locks().new_owner(0))?;
-        drop(CloneRunner { is_adopted: true, ..runner }.start(guard));
+        // The work whose progress the previous owner has saved since then is only repeated.
+        let runner =
+            CloneRunner::new(job, takeover.saved, self.host.clone(), catalog.metadata_locks().new_owner(0))?;
+        // The record holds the outcome, including the error of a clone that has been rolled back.
+        drop(CloneRunner { is_adopted: true, ..runner }.run_to_end().await);
+        Ok(())
     }
-    Ok(())
+}
+
+impl JobKind for Clones {
+    fn name(&self) -> &'static str {
+        "clones"
+    }
+
+    fn next_poll(&self) -> BoxFuture<'_, ()> {
+        Box::pin(sleep(POLL_INTERVAL))
+    }
+
+    fn pending<'a>(self: Arc<Self>, _: &'a Servers<'_>) -> BoxFuture<'a, Result<Vec<PendingJob>>> {
+        Box::pin(async move {
+            let catalog = &self.host.catalog;
+            let version = catalog.version();
+            if version == self.idle_version.load(Ordering::Relaxed) {
+                return Ok(Vec::new());
+            }
+            let jobs = meta::unfinished_clones(&catalog.client().snapshot(Timestamp::MAX)).await?;
+            if jobs.is_empty() {
+                self.idle_version.store(version, Ordering::Relaxed);
+            }
+            let pending = jobs.into_iter().map(|DdlJob { id, server, .. }| {
+                let clones = Arc::clone(&self);
+                PendingJob::new(JobKey::Ddl(id), Placement::Owned { owner: server }, move |attempt| {
+                    clones.resume(id, attempt.claimant())
+                })
+            });
+            Ok(pending.collect())
+        })
+    }
 }

@@ -23,7 +23,7 @@ use rutile_schema::model::job::{CloneWork, DdlJob, Interruptions, JobState};
 use rutile_schema::model::{CatalogChange, InfoSchema, SchemaState, StoredProgram, TableInfo, TableKind};
 
 use self::job::CloneRunner;
-pub use self::job::resume_abandoned;
+pub use self::job::Clones;
 use crate::scope::BackupScope;
 use crate::target::{CopyKind, Renaming, RestoreTarget};
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rutile_cluster::jobs::Fence;
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
 use tokio::sync::mpsc;
@@ -96,7 +97,7 @@ impl Batch {
     /// # Errors
     ///
     /// Fails if a new epoch has begun.
-    pub fn apply(&self, head: &mut Head, epoch: u64) -> Result<()> {
+    pub fn apply(&self, head: &mut Head, epoch: Fence) -> Result<()> {
         head.check_epoch(epoch)?;
         if let Some(Publication { checkpoint, end, last, first, current }) = self.publication {
             (head.current, head.last, head.end) = (Some(current), last, end);
@@ -111,7 +112,7 @@ impl Batch {
 /// Stores the appends of an epoch until the queue ends or one fails.
 pub fn run(
     binlog: Arc<Binlog>,
-    epoch: u64,
+    epoch: Fence,
     mut queue: mpsc::Receiver<Append>,
 ) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
@@ -124,7 +125,7 @@ pub fn run(
 
 /// Stores a batch, and waits while a disk is full. A new epoch would delete and rewrite the stored part of a large
 /// transaction, and GC could not remove that garbage before the log has passed it.
-async fn store(binlog: &Binlog, epoch: u64, batch: &Batch) -> Result<()> {
+async fn store(binlog: &Binlog, epoch: Fence, batch: &Batch) -> Result<()> {
     let mut has_warned = false;
     loop {
         match binlog.update(&batch.writes, |head| batch.apply(head, epoch)).await {
@@ -164,8 +165,10 @@ mod tests {
         }
         let batch = Batch::receive(&mut queue, 3).await.unwrap().unwrap();
         let mut head = Head { epoch: 2, ..Head::default() };
-        assert!(batch.apply(&mut head, 1).is_err() && head.end == 0);
-        batch.apply(&mut head, 2).unwrap();
+        let deposed = Fence::of(&Head { epoch: 1, ..Head::default() });
+        let current = Fence::of(&head);
+        assert!(batch.apply(&mut head, deposed).is_err() && head.end == 0);
+        batch.apply(&mut head, current).unwrap();
         assert_eq!((batch.writes.len(), head.end, head.checkpoint), (3, 20, 20));
     }
 

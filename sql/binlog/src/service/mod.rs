@@ -6,7 +6,8 @@
 //! | module | purpose |
 //! |---|---|
 //! | `storage` | the stored records: head, files and chunks |
-//! | `sequencer` | election, the feed loop and retention |
+//! | `sequencer` | the job that follows the feed |
+//! | `retention` | the job that purges old files |
 //! | `tables` | the table definitions at the sequencer's position |
 //! | `rows` | the order of the row changes within a transaction |
 //! | `writer` | GTIDs, positions, files and chunks |
@@ -15,6 +16,7 @@
 
 mod appender;
 mod reader;
+mod retention;
 mod rows;
 mod sequencer;
 mod storage;
@@ -34,6 +36,8 @@ use rutile_schema::model::CatalogChange;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
+pub use self::retention::BinlogRetention;
+pub use self::sequencer::BinlogSequencer;
 use self::storage::{FileRecord, Head};
 
 pub use self::reader::{BinlogReader, EventBatch};
@@ -104,7 +108,7 @@ pub enum Purge<'a> {
 }
 
 impl Binlog {
-    /// Creates the handle. It knows nothing about the log until [`Binlog::refresh`] or [`Binlog::run`].
+    /// Creates the handle. It knows nothing about the log until [`Binlog::refresh`] or [`Binlog::follow_head`].
     pub fn new(catalog: Arc<Catalog>) -> Arc<Binlog> {
         let digest = Sha256::digest(catalog.client().cluster_id().get().to_be_bytes());
         let mut uuid: [u8; 16] = std::array::from_fn(|index| digest[index]);

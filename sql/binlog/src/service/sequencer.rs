@@ -1,5 +1,5 @@
-//! The binary log's background tasks. One SQL server runs the sequencer, which turns the change feed into
-//! transactions, and applies retention. Every server keeps its cached head current.
+//! The sequencer, which turns the change feed into the transactions of the binary log. It is a
+//! [job](rutile_cluster::jobs) that one SQL server runs. Every server keeps its cached head current.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use rutile_catalog::meta::binlog as catalog_log;
 use rutile_catalog::meta::binlog::FollowedRecord;
 use rutile_client::{FeedEvent, FeedOptions, KeyChange, clock};
-use rutile_cluster::tasks::ClusterTask;
-use rutile_error::panic::catch_panic;
+use rutile_cluster::jobs::{Attempt, Claimant, Fence, JobKey, JobKind, PendingJob, Placement, Servers};
+use rutile_cluster::tasks::{ClusterTask, Patience};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_proto::ids::Timestamp;
@@ -17,7 +17,6 @@ use rutile_proto::key::KeyRange;
 use rutile_proto::reserved::TABLES;
 use rutile_schema::model::LoggedStatement;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
 use super::Binlog;
 use super::appender::{self, APPENDS_MAX};
@@ -28,46 +27,77 @@ use super::writer::LogWriter;
 
 /// Interval between reads of the head and between checks of the assignment, while the log is on.
 const TICK: Duration = Duration::from_millis(250);
-/// Interval between rounds of retention, and between reads of the head of a log that is off.
-const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between reads of the head of a log that is off.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which an idle log stores its checkpoint.
 const IDLE_CHECKPOINT_MS: u64 = 2_000;
-/// Time after which a difference between the catalog's flag and the head is due to an interrupted statement.
-const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
-/// Bounds of the pause after a failure of the sequencer.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Duration from which a failed attempt of the sequencer is too expensive to repeat at once.
 const LONG_ATTEMPT: Duration = Duration::from_secs(5);
 /// Age of the checkpoint from which deposing the sequencer may discard much work. It exceeds an ordinary failover.
 const LONG_LAG_MS: u64 = 10_000;
 
-impl Binlog {
-    /// Runs this server's share of the background work until `stop` is cancelled. A cluster that has never had a
-    /// log sees no requests after the first.
-    pub fn run(
-        self: Arc<Self>,
-        server_version: &'static str,
-        stop: CancellationToken,
-    ) -> BoxFuture<'static, ()> {
+/// The job that runs the sequencer whenever the log is on. A new sequencer deposes the old sequencer.
+pub struct BinlogSequencer {
+    pub binlog: Arc<Binlog>,
+    pub server_version: &'static str,
+}
+
+impl JobKind for BinlogSequencer {
+    fn name(&self) -> &'static str {
+        "binlog-sequencer"
+    }
+
+    fn next_poll(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = self.follow_head() => {}
-                () = self.campaign(server_version) => {}
-                () = self.maintain() => {}
+            if self.binlog.cached().is_running() {
+                tokio::time::sleep(TICK).await;
+            } else {
+                // The sender lives as long as the handle.
+                let _ = self.binlog.head.subscribe().wait_for(|head| head.is_running()).await;
             }
         })
     }
 
+    fn pending<'a>(self: Arc<Self>, _: &'a Servers<'_>) -> BoxFuture<'a, Result<Vec<PendingJob>>> {
+        let head = self.binlog.cached();
+        let mut jobs = Vec::new();
+        if head.is_running() {
+            // A new sequencer starts a large transaction over, so one late renewal of a busy server must not be enough
+            // to depose its sequencer then.
+            let is_far_behind = clock::age_ms(Timestamp(head.checkpoint)) >= LONG_LAG_MS;
+            let patience = if is_far_behind { Patience::Lease } else { Patience::Short };
+            let placement = Placement::StartedWhereAssigned { task: ClusterTask::Binlog, patience };
+            jobs.push(PendingJob::new(JobKey::BinlogSequencer, placement, |attempt| self.run(attempt)));
+        }
+        Box::pin(std::future::ready(Ok(jobs)))
+    }
+}
+
+impl BinlogSequencer {
+    /// Runs the sequencer for one epoch. Turning the log off ends the epoch too.
+    async fn run(self: Arc<Self>, attempt: Attempt) -> Result<()> {
+        let started_at = Instant::now();
+        let checkpoint = self.binlog.cached().checkpoint;
+        let result = self.binlog.lead(self.server_version, attempt.claimant()).await;
+        // A large transaction that does not fit in the spill quota must not be read over and over.
+        if started_at.elapsed() >= LONG_ATTEMPT && self.binlog.cached().checkpoint == checkpoint {
+            attempt.note_discarded_work();
+        }
+        result
+    }
+}
+
+impl Binlog {
     fn is_active(&self) -> bool {
         self.is_enabled() || self.cached().enabled
     }
 
-    async fn follow_head(&self) {
+    /// Keeps the cached head current, until the future is dropped. A cluster that has never had a log sees no requests
+    /// after the first.
+    pub async fn follow_head(self: Arc<Self>) {
         let mut polled = None::<Instant>;
         loop {
-            let is_due = |at: Instant| self.cached().revision > 0 && at.elapsed() >= MAINTENANCE_INTERVAL;
+            let is_due = |at: Instant| self.cached().revision > 0 && at.elapsed() >= IDLE_POLL_INTERVAL;
             if (self.is_active() || polled.is_none_or(is_due)) && self.poll().await.is_ok() {
                 polled = Some(Instant::now());
             }
@@ -75,43 +105,15 @@ impl Binlog {
         }
     }
 
-    /// Runs the sequencer whenever the log is on and assigned to this server. A new sequencer deposes the old one.
-    async fn campaign(self: &Arc<Self>, server_version: &'static str) {
-        let mut changes = self.head.subscribe();
-        let mut pause = Duration::ZERO;
-        loop {
-            let _ = tokio::time::timeout(TICK, changes.changed()).await;
-            let started_at = Instant::now();
-            let checkpoint = self.cached().checkpoint;
-            if self.cached().is_running()
-                && self.may_lead(Timestamp(checkpoint)).await.unwrap_or(false)
-                && let Err(error) = catch_panic("the binary log", self.lead(server_version)).await
-            {
-                tracing::warn!(%error, "the binary log's sequencer stopped; it resumes at its checkpoint");
-                pause = next_pause(pause, started_at.elapsed(), self.cached().checkpoint != checkpoint);
-                tokio::time::sleep(pause).await;
-            }
-        }
-    }
-
-    /// Returns whether this server should be the sequencer. A new sequencer starts a large transaction over, so one late
-    /// renewal of a busy server must not be enough to depose its sequencer then.
-    async fn may_lead(&self, checkpoint: Timestamp) -> Result<bool> {
-        if clock::age_ms(checkpoint) < LONG_LAG_MS {
-            self.catalog.membership().is_assigned(ClusterTask::Binlog).await
-        } else {
-            self.catalog.membership().is_assigned_undisputed(ClusterTask::Binlog).await
-        }
-    }
-
     /// Starts a new epoch and runs the sequencer until the epoch ends.
-    async fn lead(self: &Arc<Self>, server_version: &'static str) -> Result<()> {
+    async fn lead(self: &Arc<Self>, server_version: &'static str, claimant: Claimant) -> Result<()> {
         let take_over = |head: &mut Head| {
-            head.epoch += 1;
+            Fence::claim(head, claimant)?;
             head.check_running()
         };
         let head = self.update(&[], take_over).await?;
         let epoch = head.epoch;
+        let fence = Fence::of(&*head);
         let since = head.since;
         tracing::info!(epoch, "this server is now the sequencer of the binary log");
         if !self.hold_safe_point(Timestamp(head.checkpoint)).await? {
@@ -120,7 +122,7 @@ impl Binlog {
             );
             let now = self.client().timestamp().await?;
             let skip = |head: &mut Head| {
-                if head.epoch == epoch {
+                if fence.admits(head) {
                     head.restart_at(now);
                 }
                 Ok(())
@@ -143,7 +145,7 @@ impl Binlog {
 
     /// Runs the stages of the sequencer in the epoch of `head`, until one fails.
     async fn sequence(self: &Arc<Self>, server_version: &'static str, head: &Head) -> Result<()> {
-        let epoch = head.epoch;
+        let epoch = Fence::of(head);
         storage::delete(self.client(), storage::unpublished(head), |stored| stored.check_epoch(epoch))
             .await?;
         let (sender, queue) = mpsc::channel(APPENDS_MAX);
@@ -176,68 +178,6 @@ impl Binlog {
             tracing::warn!(%error, "failed to store the binary log's incident; will retry");
             tokio::time::sleep(TICK).await;
         }
-    }
-
-    async fn maintain(&self) {
-        let mut consistent_at = Instant::now();
-        loop {
-            tokio::time::sleep(MAINTENANCE_INTERVAL).await;
-            let head = self.cached();
-            if head.enabled == self.is_enabled() {
-                consistent_at = Instant::now();
-            }
-            let is_interrupted = consistent_at.elapsed() >= SWITCH_TIMEOUT;
-            if (head.enabled || head.swept < head.start() || is_interrupted)
-                && let Err(error) =
-                    catch_panic("binary log retention", self.maintain_once(is_interrupted)).await
-            {
-                tracing::debug!(%error, "binary log retention failed; will retry");
-            }
-        }
-    }
-
-    /// On the assigned server, advances the GC safe point, applies retention and deletes purged records. Also completes
-    /// an interrupted statement that turned the log on or off.
-    async fn maintain_once(&self, is_interrupted: bool) -> Result<()> {
-        if !self.catalog.membership().is_assigned(ClusterTask::Binlog).await? {
-            return Ok(());
-        }
-        if is_interrupted {
-            let (snapshot, _) = self.snapshot().await?;
-            return if catalog_log::is_enabled(&snapshot).await? {
-                self.start().await
-            } else {
-                self.stop().await
-            };
-        }
-        let (snapshot, head) = self.snapshot().await?;
-        if head.enabled {
-            if head.is_running() {
-                self.hold_safe_point(Timestamp(head.checkpoint)).await?;
-            }
-            // The log may have been turned off in the meantime. A log that has stopped never resumes at its
-            // checkpoint.
-            if self.poll().await?.is_running() {
-                let files = storage::files(&snapshot, &head).await?;
-                let first =
-                    self.settings.read().first_retained(&files, head.end, snapshot.ts().physical_ms());
-                if let Some(first) = first.filter(|first| first.start > head.start()) {
-                    self.purge_before(first).await?;
-                }
-            } else {
-                self.release_safe_point().await?;
-            }
-        }
-        if head.swept < head.start() {
-            storage::delete(self.client(), storage::purged(&head), |_| Ok(())).await?;
-            let start = head.start();
-            let sweep = |head: &mut Head| {
-                head.swept = head.swept.max(start);
-                Ok(())
-            };
-            self.update(&[], sweep).await?;
-        }
-        Ok(())
     }
 }
 
@@ -360,29 +300,5 @@ impl<'a> Sequencer<'a> {
             }
         }
         self.writer.transaction(commit_ts, rows).await
-    }
-}
-
-/// Returns the pause after a failure of the sequencer. It grows while long attempts make no progress, so that a large
-/// transaction that does not fit in the spill quota is not read over and over.
-fn next_pause(last_pause: Duration, attempt: Duration, has_progressed: bool) -> Duration {
-    if has_progressed || attempt < LONG_ATTEMPT {
-        PAUSE_MIN
-    } else {
-        (last_pause * 2).clamp(PAUSE_MIN, PAUSE_MAX)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pause_grows_only_while_long_attempts_make_no_progress() {
-        assert_eq!(next_pause(Duration::ZERO, LONG_ATTEMPT, false), PAUSE_MIN);
-        assert_eq!(next_pause(PAUSE_MIN, LONG_ATTEMPT, false), PAUSE_MIN * 2);
-        assert_eq!(next_pause(PAUSE_MAX, LONG_ATTEMPT, false), PAUSE_MAX);
-        assert_eq!(next_pause(PAUSE_MAX, LONG_ATTEMPT, true), PAUSE_MIN);
-        assert_eq!(next_pause(PAUSE_MAX, LONG_ATTEMPT / 2, false), PAUSE_MIN);
     }
 }

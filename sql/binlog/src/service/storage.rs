@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use rutile_client::{Client, KvPair, ScanOptions, Snapshot, TxnOptions};
+use rutile_cluster::jobs::{Fence, FencedRecord, TokenKind};
 use rutile_cluster::records;
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
@@ -163,6 +164,18 @@ pub struct Head {
     pub swept: u64,
 }
 
+impl FencedRecord for Head {
+    const TOKEN_KIND: TokenKind = TokenKind::Epoch;
+
+    fn token(&self) -> Option<u64> {
+        Some(self.epoch)
+    }
+
+    fn set_token(&mut self, token: u64) {
+        self.epoch = token;
+    }
+}
+
 impl Head {
     /// Returns the address of the oldest retained event.
     pub fn start(&self) -> u64 {
@@ -211,8 +224,8 @@ impl Head {
     /// # Errors
     ///
     /// Fails if a new epoch has begun.
-    pub fn check_epoch(&self, epoch: u64) -> Result<()> {
-        if self.epoch == epoch { Ok(()) } else { Err(Error::internal("the sequencer has been deposed")) }
+    pub fn check_epoch(&self, epoch: Fence) -> Result<()> {
+        if epoch.admits(self) { Ok(()) } else { Err(Error::internal("the sequencer has been deposed")) }
     }
 
     /// Skips the transactions up to `ts`, and deposes the sequencer.

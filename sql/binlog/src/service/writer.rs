@@ -408,7 +408,7 @@ mod tests {
         }
 
         async fn store(&mut self, mut queue: mpsc::Receiver<Append>, appends_max: usize, batches_max: usize) {
-            let epoch = self.head.epoch;
+            let epoch = rutile_cluster::jobs::Fence::of(&self.head);
             for _ in 0..batches_max {
                 let Some(batch) = Batch::receive(&mut queue, appends_max).await.unwrap() else { break };
                 batch.apply(&mut self.head, epoch).unwrap();

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_client::{Client, LockOptions, Snapshot, Transaction, TxnMode, TxnOptions};
+use rutile_cluster::jobs::{Claimant, Fence, FencedRecord, TokenKind};
 use rutile_cluster::records::{UPDATE_RETRIES_MAX, decode, encode, update};
 use rutile_error::{Error, Result};
 use rutile_schema::model::job::{JobId, JobState};
@@ -36,6 +37,18 @@ pub struct Progress {
     pub statement: Option<StatementId>,
     /// The schema job of `statement`, while it may still be rolled back.
     schema_job: Option<JobId>,
+}
+
+impl FencedRecord for Progress {
+    const TOKEN_KIND: TokenKind = TokenKind::Epoch;
+
+    fn token(&self) -> Option<u64> {
+        Some(self.epoch)
+    }
+
+    fn set_token(&mut self, token: u64) {
+        self.epoch = token;
+    }
 }
 
 impl Progress {
@@ -171,23 +184,26 @@ async fn settle(client: &Client, progress: Progress) -> Result<Progress> {
 
 /// The permission to write of one attempt to run the replication job.
 #[derive(Debug)]
-pub struct Fence {
-    epoch: u64,
+pub struct ReplicaFence {
+    epoch: Fence,
     /// The name of the schema change that the attempt is running.
     pub statement: Mutex<Option<StatementId>>,
 }
 
-impl Fence {
+impl ReplicaFence {
     /// Begins an epoch for a running job, and returns the progress from which it continues.
     ///
     /// # Errors
     ///
     /// Also fails with `ReplicaNotRunning` if the job has been stopped or changed.
-    pub async fn claim(client: &Client, job: &ReplicaJob) -> Result<(Fence, Progress)> {
+    pub async fn claim(
+        client: &Client,
+        job: &ReplicaJob,
+        claimant: Claimant,
+    ) -> Result<(ReplicaFence, Progress)> {
         let claimed = transact(client, |_, progress| {
             *progress = std::mem::take(progress).of(job);
-            progress.epoch += 1;
-            Ok(())
+            Fence::claim(progress, claimant).map(drop)
         });
         let progress = claimed.await?;
         // STOP REPLICA changes the job before it ends the epoch, so either this read sees the stop, or the
@@ -196,14 +212,14 @@ impl Fence {
         if super::variables(&snapshot).await?.replica.as_ref() != Some(job) {
             return Err(Error::ReplicaNotRunning);
         }
-        let fence = Fence { epoch: progress.epoch, statement: Mutex::default() };
+        let fence = ReplicaFence { epoch: Fence::of(&progress), statement: Mutex::default() };
         let progress = settle(client, progress).await?;
         fence.check(&progress)?;
         Ok((fence, progress))
     }
 
     fn check(&self, progress: &Progress) -> Result<()> {
-        if progress.epoch == self.epoch { Ok(()) } else { Err(Error::ReplicaNotRunning) }
+        if self.epoch.admits(progress) { Ok(()) } else { Err(Error::ReplicaNotRunning) }
     }
 
     /// Ends the epoch like [`depose`], but fails if it has already ended.
@@ -291,7 +307,7 @@ pub enum ReplicaAccess {
     /// The session has run ADMIN ALLOW REPLICA WRITES.
     WriteWhileStopped,
     /// The session belongs to the job.
-    Apply(Arc<Fence>),
+    Apply(Arc<ReplicaFence>),
     /// No session, but a step of a schema job, which was admitted when it was submitted.
     Admitted,
 }

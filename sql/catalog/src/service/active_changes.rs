@@ -1,4 +1,5 @@
-//! Registry of the table changes that this server is currently running.
+//! Registry of the table changes without a job record that this server is currently running, such as
+//! CREATE TABLE … SELECT.
 //!
 //! A table records its change and the owning server until the last step is committed, which can fail if the
 //! stores are unavailable. A change that names this server but is not registered here has been abandoned, and
@@ -10,38 +11,26 @@ use std::sync::Arc;
 use dashmap::DashSet;
 use rutile_schema::model::TableChange;
 
-/// Whether the change has a job record, and its ID.
-type ChangeKey = (bool, u64);
-
-fn key(change: &TableChange) -> ChangeKey {
-    (change.recorded, change.job)
-}
-
 /// The table changes running on this server.
 #[derive(Default)]
-pub struct ActiveChanges(Arc<DashSet<ChangeKey>>);
+pub struct ActiveChanges(Arc<DashSet<u64>>);
 
 impl ActiveChanges {
     /// Registers a change. Returns `None` if it is already registered.
     pub fn register(&self, change: TableChange) -> Option<ChangeGuard> {
-        self.0.insert(key(&change)).then(|| ChangeGuard { change, registry: Arc::clone(&self.0) })
+        self.0.insert(change.job).then(|| ChangeGuard { change, registry: Arc::clone(&self.0) })
     }
 
     /// Returns whether a change of this server is registered.
     pub fn contains(&self, change: &TableChange) -> bool {
-        self.0.contains(&key(change))
-    }
-
-    /// Returns the number of registered changes that are DDL jobs.
-    pub fn job_count(&self) -> usize {
-        self.0.iter().filter(|key| key.0).count()
+        self.0.contains(&change.job)
     }
 }
 
 /// Holds a change's registration until dropped.
 pub struct ChangeGuard {
     change: TableChange,
-    registry: Arc<DashSet<ChangeKey>>,
+    registry: Arc<DashSet<u64>>,
 }
 
 impl Deref for ChangeGuard {
@@ -54,6 +43,6 @@ impl Deref for ChangeGuard {
 
 impl Drop for ChangeGuard {
     fn drop(&mut self) {
-        self.registry.remove(&key(&self.change));
+        self.registry.remove(&self.change.job);
     }
 }

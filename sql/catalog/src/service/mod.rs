@@ -32,6 +32,7 @@ use rutile_base::stage::ExecutionStage;
 use rutile_base::supervisor;
 use rutile_client::{Client, TxnOptions};
 use rutile_cluster::auto_increment::Counters;
+use rutile_cluster::jobs::{self, JobGuard, JobKey, JobKind, LocalJobs};
 use rutile_cluster::membership::{LEASE_MS, Membership, RENEWAL_WAIT};
 use rutile_cluster::metadata_lock::LockManager;
 use rutile_cluster::peers::Peers;
@@ -116,6 +117,7 @@ pub struct Catalog {
     retained: RetainedDefinitions,
     next_job: AtomicU64,
     active_changes: ActiveChanges,
+    local_jobs: LocalJobs,
     pub(crate) counters: Arc<Counters>,
     pub job_counters: JobCounters,
     /// The latest schema version in which this server has found the columns of all views up to date.
@@ -179,6 +181,7 @@ impl Catalog {
                 schema_users: Arc::default(),
                 next_job: AtomicU64::new(1),
                 active_changes: ActiveChanges::default(),
+                local_jobs: LocalJobs::default(),
                 job_counters: JobCounters::default(),
                 change_lock: tokio::sync::Mutex::new(()),
                 past_load_lock: tokio::sync::Mutex::new(()),
@@ -591,28 +594,24 @@ impl Catalog {
             .ok_or(Error::SchemaOutOfDate)
     }
 
-    /// Registers a job as running on this server. Returns `None` if it already is.
-    pub fn register_job(&self, job: JobId) -> Option<ChangeGuard> {
-        let server = self.membership.server_id();
-        let job = job.0 as u64;
-        self.active_changes.register(TableChange {
-            server,
-            job,
-            recorded: true,
-            access: TableAccess::All,
-            creates: false,
-            reserved_bytes: None,
-        })
+    /// Runs this server's share of the jobs of a kind, until the future is dropped. See [`jobs::run`].
+    pub fn run_jobs(self: Arc<Self>, kind: Arc<dyn JobKind>) -> BoxFuture<'static, ()> {
+        Box::pin(async move { jobs::run(kind, &self.membership, &self.local_jobs).await })
     }
 
-    /// Returns whether a change belongs to this server but no task is running it.
-    pub fn is_abandoned(&self, change: &TableChange) -> bool {
+    /// Registers a schema change or clone that a statement starts. Returns `None` if this server already runs it.
+    pub fn register_job(&self, job: JobId) -> Option<JobGuard> {
+        self.local_jobs.register(JobKey::Ddl(job))
+    }
+
+    /// Returns whether a change without a job record belongs to this server but no task is running it.
+    fn is_abandoned(&self, change: &TableChange) -> bool {
         change.server == self.membership.server_id() && !self.active_changes.contains(change)
     }
 
-    /// Returns the number of jobs running on this server.
+    /// Returns the number of schema changes and clones running on this server.
     pub fn job_count(&self) -> usize {
-        self.active_changes.job_count()
+        self.local_jobs.ddl_count()
     }
 
     /// Returns a token that is cancelled when the server stops.

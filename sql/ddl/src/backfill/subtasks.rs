@@ -4,18 +4,19 @@
 //! holds the snapshot, and runs a subtask itself if its server fails or becomes unresponsive. Backfilling a
 //! range twice at the same timestamp is harmless because it writes the same entries.
 
-use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use rutile_client::{Client, TxnOptions};
+use rutile_cluster::jobs::{Attempt, JobKey, JobKind, PendingJob, Placement, Servers};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
-use tokio::task::JoinHandle;
 
 use super::{IngestBackfill, indexes_by_id};
-use crate::job_context::JobHost;
 use crate::job_context::progress::{ProgressTracker, StopReason};
+use crate::job_context::{JobHost, tables_with_jobs};
 use rutile_catalog::meta::Meta;
 use rutile_catalog::{Catalog, meta};
 use rutile_error::panic::catch_panic;
@@ -24,6 +25,8 @@ use rutile_schema::model::job::{BackfillResult, JobId, Subtask, Subtasks};
 
 /// Minimum number of regions per subtask. Fewer would finish locally before another server noticed them.
 const REGIONS_MIN: usize = 2;
+/// Interval at which a server looks for its subtasks.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which the job owner polls a subtask.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -63,7 +66,7 @@ impl IngestBackfill<'_> {
         let regions = self.ctx.client.regions(range).await?;
         let mut local = range.clone();
         let mut subtasks = Subtasks::new();
-        if regions.len() < 2 * REGIONS_MIN || self.progress.limit().is_some() {
+        if regions.len() < 2 * REGIONS_MIN || self.progress.limiter().limit().is_some() {
             return Ok((local, subtasks));
         }
         let mut other_servers = catalog.membership().responsive_servers().await?;
@@ -128,55 +131,61 @@ async fn edit(job: JobId, client: &Client, edit: impl Fn(&mut Subtasks)) -> Resu
     }
 }
 
-/// Runs the subtasks that other servers' jobs assign to this server.
-#[derive(Default)]
-pub struct SubtaskExecutor(HashMap<JobId, RunningSubtask>);
+/// The subtasks that other servers' jobs have given to this server.
+pub struct BackfillSubtasks(pub JobHost);
 
-/// A running subtask, which stops when dropped.
-struct RunningSubtask {
-    subtask: Subtask,
-    progress: Arc<ProgressTracker>,
-    task: JoinHandle<()>,
-}
-
-impl Drop for RunningSubtask {
-    fn drop(&mut self) {
-        self.progress.stop(StopReason::OwnershipLost);
+impl JobKind for BackfillSubtasks {
+    fn name(&self) -> &'static str {
+        "backfill-subtasks"
     }
-}
 
-impl SubtaskExecutor {
-    /// Starts the subtasks that `jobs` assign to this server and stops all others.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the subtasks cannot be read.
-    pub async fn poll(&mut self, jobs: Vec<JobId>, host: &JobHost) -> Result<()> {
-        self.0.retain(|job, running| jobs.contains(job) && !running.task.is_finished());
-        for job in jobs {
-            let mut subtasks = meta::subtasks(&host.catalog.client().snapshot(Timestamp::MAX), job).await?;
-            match subtasks
-                .remove(&host.catalog.membership().server_id())
-                .filter(|subtask| subtask.result.is_none())
-            {
-                Some(subtask) if self.0.get(&job).is_some_and(|running| running.subtask == subtask) => {}
-                Some(subtask) => {
-                    let progress = Arc::<ProgressTracker>::default();
-                    let task =
-                        tokio::spawn(run_subtask(job, subtask.clone(), Arc::clone(&progress), host.clone()));
-                    self.0.insert(job, RunningSubtask { subtask, progress, task });
+    fn next_poll(&self) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(SEARCH_INTERVAL))
+    }
+
+    fn pending<'a>(self: Arc<Self>, _: &'a Servers<'_>) -> BoxFuture<'a, Result<Vec<PendingJob>>> {
+        Box::pin(async move {
+            let catalog = &self.0.catalog;
+            let server = catalog.membership().server_id();
+            let mut pending = Vec::new();
+            for (_, change) in tables_with_jobs(catalog) {
+                if change.server == server {
+                    continue;
                 }
-                None => drop(self.0.remove(&job)),
+                let job = JobId(change.job as i64);
+                let mut subtasks = meta::subtasks(&catalog.client().snapshot(Timestamp::MAX), job).await?;
+                if let Some(subtask) = subtasks.remove(&server).filter(|subtask| subtask.result.is_none()) {
+                    let revision = revision(&subtask);
+                    let host = self.0.clone();
+                    let resume = move |attempt| run_subtask(job, subtask, host, attempt);
+                    let key = JobKey::Backfill(job);
+                    pending.push(PendingJob::new(key, Placement::Local, resume).with_revision(revision));
+                }
             }
-        }
-        Ok(())
+            Ok(pending)
+        })
     }
+}
+
+/// Returns a number that tells a subtask from the other subtasks of its job.
+fn revision(subtask: &Subtask) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (subtask.table, &subtask.indexes, &subtask.rows, subtask.snapshot_ts).hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Runs a subtask and reports its result. A failed subtask is handed back, so the job owner hits the error
 /// itself if the data caused it.
-async fn run_subtask(job: JobId, subtask: Subtask, progress: Arc<ProgressTracker>, host: JobHost) {
-    let filled = catch_panic("backfill subtask", fill(job, &subtask, &progress, &host)).await;
+async fn run_subtask(job: JobId, subtask: Subtask, host: JobHost, attempt: Attempt) -> Result<()> {
+    let progress = ProgressTracker::default();
+    let mut filling = Box::pin(catch_panic("backfill subtask", fill(job, &subtask, &progress, &host)));
+    let filled = tokio::select! {
+        filled = &mut filling => filled,
+        () = attempt.stopped() => {
+            progress.stop(StopReason::OwnershipLost);
+            filling.await
+        }
+    };
     match &filled {
         Ok(filled) => tracing::info!(job = job.0, rows = filled.rows, "backfill subtask finished"),
         Err(error) => tracing::info!(
@@ -193,9 +202,7 @@ async fn run_subtask(job: JobId, subtask: Subtask, progress: Arc<ProgressTracker
             subtasks.extend(filled.map(|_| (server_id, Subtask { result: filled, ..subtask.clone() })));
         }
     };
-    if let Err(error) = edit(job, host.catalog.client(), report).await {
-        tracing::info!(job = job.0, %error, "failed to report a backfill subtask; it will be rerun");
-    }
+    edit(job, host.catalog.client(), report).await
 }
 
 async fn fill(

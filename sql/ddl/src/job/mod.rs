@@ -7,6 +7,7 @@
 
 pub mod control;
 pub mod failover;
+pub mod history;
 mod kind;
 pub mod queue;
 pub mod report;
@@ -268,7 +269,7 @@ pub async fn finish(
     };
     let id = job.id;
     let kind = job.kind.clone();
-    // If this server stalled after the first step, its failover task may already have resumed the job.
+    // If this server stalled after the first step, its job runner may already have resumed the job.
     let Some(guard) = catalog.register_job(id) else { return wait_for_remote(id, ctx, catalog).await };
     let (progress, running) =
         Runner::new(job, lowered_counter, host, Arc::clone(locks::new_set(ctx)?.owner())).start(guard);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rutile_proto::ids::Timestamp;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::job_context::JobHost;
 use crate::job_context::ownership::JobOwnership;
@@ -20,8 +21,29 @@ const SAVE_TICKS: u32 = 2;
 /// Number of ticks between renewals of the service safe point.
 const SAFE_POINT_TICKS: u32 = 120;
 
+/// Runs the `work` of a job beside its background task. Afterwards it removes the job's service safe point, unless the
+/// next owner needs it.
+pub async fn alongside<T>(
+    job: &DdlJob,
+    host: &JobHost,
+    progress: &Arc<ProgressTracker>,
+    work: impl Future<Output = T>,
+) -> T {
+    let reporting = tokio::spawn(run(job.clone(), host.clone(), Arc::clone(progress)));
+    let reporting = AbortOnDropHandle::new(reporting);
+    let outcome = work.await;
+    drop(reporting);
+    if progress.had_checkpoint()
+        && progress.stop_reason() != Some(StopReason::OwnershipLost)
+        && let Err(error) = JobOwnership::new(job, host.catalog.client()).release_safe_point().await
+    {
+        tracing::debug!(%error, "failed to remove the service safe point; it will expire");
+    }
+    outcome
+}
+
 /// Runs until the task is aborted or the server stops.
-pub async fn run(job: DdlJob, host: JobHost, progress: Arc<ProgressTracker>) {
+async fn run(job: DdlJob, host: JobHost, progress: Arc<ProgressTracker>) {
     let ownership = JobOwnership::new(&job, host.catalog.client());
     let mut speed = RowRate { measured_at: Instant::now(), rows: progress.rows().0, rows_per_s: 0.0 };
     let mut tick = 0u32;
@@ -63,7 +85,7 @@ pub async fn run(job: DdlJob, host: JobHost, progress: Arc<ProgressTracker>) {
 /// Fails if the catalog cannot be read.
 pub async fn apply_control_requests(job: &DdlJob, host: &JobHost, progress: &ProgressTracker) -> Result<()> {
     let newest = host.catalog.client().snapshot(Timestamp::MAX);
-    progress.set_limit(meta::rate_limit(&newest, job.id).await?);
+    progress.limiter().set_limit(meta::rate_limit(&newest, job.id).await?);
     match meta::control_request(&newest, job.id).await? {
         Some(ControlRequest::Cancel) => progress.stop(StopReason::Cancelled),
         Some(ControlRequest::Pause) => progress.stop(StopReason::Paused),

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use rutile_base::stage::ExecutionStage;
 use rutile_catalog::meta;
 use rutile_catalog::meta::replica::ReplicaAccess;
 use rutile_catalog::service::IdAllocator;
-use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::leased_locks::LeasedLocks;
 use rutile_client::TxnOptions;
+use rutile_cluster::jobs::{Fence, JobGuard, RETRY_DELAY};
 use rutile_cluster::metadata_lock::{LockOwner, LockSet, LockWait, Precedence};
 use rutile_cluster::schema_use::OlderUsers;
 use rutile_error::panic::catch_panic;
@@ -41,8 +42,6 @@ use crate::{backfill, locks, rebuild};
 /// Number of server failures without progress after which a job is rolled back, or paused if it no longer can
 /// be.
 pub const INTERRUPTIONS_MAX: u32 = 5;
-/// Backoff before retrying a step that must eventually succeed.
-const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// Metadata lock timeout once the job can no longer be rolled back.
 const IRREVOCABLE_WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -114,24 +113,30 @@ impl Runner {
         Runner { progress: Arc::new(progress), has_copied: true, ..Runner::new(job, None, host, lock_owner) }
     }
 
-    /// Spawns the runner as a task.
-    pub fn start(mut self, guard: ChangeGuard) -> (Arc<ProgressTracker>, JoinHandle<Result<JobOutcome>>) {
+    /// Spawns the runner as a task, for the statement that has submitted the job.
+    pub fn start(self, guard: JobGuard) -> (Arc<ProgressTracker>, JoinHandle<Result<JobOutcome>>) {
         let progress = Arc::clone(&self.progress);
         let running = tokio::spawn(async move {
-            let report =
-                tokio::spawn(report::run(self.job.clone(), self.host.clone(), Arc::clone(&self.progress)));
-            let done = catch_panic("schema change", self.run()).await;
-            report.abort();
-            if self.progress.had_checkpoint()
-                && self.progress.stop_reason() != Some(StopReason::OwnershipLost)
-                && let Err(error) = self.ownership().release_safe_point().await
-            {
-                tracing::debug!(%error, "failed to remove the service safe point; it will expire");
-            }
-            drop(guard);
-            done.map(|()| self.outcome)
+            let _guard = guard;
+            self.run_to_end().await
         });
         (progress, running)
+    }
+
+    /// Runs the job until it ends or has another owner.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error that has ended the job, or that has shown the loss of its ownership.
+    pub fn run_to_end(mut self) -> BoxFuture<'static, Result<JobOutcome>> {
+        Box::pin(async move {
+            let job = self.job.clone();
+            let host = self.host.clone();
+            let progress = Arc::clone(&self.progress);
+            report::alongside(&job, &host, &progress, catch_panic("schema change", Box::pin(self.run())))
+                .await?;
+            Ok(self.outcome)
+        })
     }
 
     fn ownership(&self) -> JobOwnership {
@@ -198,7 +203,7 @@ impl Runner {
             }
             if stages::is_irrevocable(&*self.work()?) {
                 tracing::info!(job = self.job.id.0, %error, "retrying a DDL job that can no longer be rolled back");
-                tokio::time::sleep(RETRY_BACKOFF).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             let reason = self.progress.stop_reason();
@@ -225,11 +230,11 @@ impl Runner {
         if is_outage(cause) {
             tracing::info!(job = self.job.id.0, error = %cause, "DDL job is waiting for the cluster to become available");
             let _stage_guard = self.progress.stage().enter(format!("will retry: {cause}"));
-            tokio::time::sleep(RETRY_BACKOFF).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         if let Err(error) = self.pause().await {
             tracing::info!(job = self.job.id.0, %error, "failed to pause DDL job; will retry");
-            tokio::time::sleep(RETRY_BACKOFF).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -497,6 +502,7 @@ impl Runner {
             self.progress.enter(work.stage, rows);
         }
         self.progress
+            .limiter()
             .set_limit(meta::rate_limit(&catalog.client().snapshot(Timestamp::MAX), self.job.id).await?);
         let ctx = self.host.context(&work.settings, &self.progress);
         match work.stage {
@@ -632,7 +638,7 @@ impl Runner {
         self.host
             .catalog
             .change_with_job(Some(self.job.id), |schema, ids, record| {
-                if !record.is_some_and(|record| record.is_at_same_step(&self.job)) {
+                if !record.is_some_and(|record| self.matches(&record)) {
                     return Err(Error::SchemaChanged);
                 }
                 let (job, mut changes) = decide(schema, ids)?;
@@ -644,6 +650,11 @@ impl Runner {
             })
             .await?;
         changed.ok_or(Error::SchemaChanged)
+    }
+
+    /// Returns whether this server still owns the stored job, and the job is at the runner's step.
+    fn matches(&self, record: &DdlJob) -> bool {
+        Fence::of(&self.job).admits(record) && record.is_at_same_step(&self.job)
     }
 
     /// Reads the job record after a failure, retrying until it succeeds or ownership is lost.
@@ -659,15 +670,15 @@ impl Runner {
                 catalog.refresh().await.map(|()| record)
             };
             match reading.await {
-                Ok(Some(record)) if record.is_at_same_step(&self.job) => return RecordState::Unchanged,
-                Ok(Some(record)) if record.server == self.job.server && !record.state.is_finished() => {
+                Ok(Some(record)) if self.matches(&record) => return RecordState::Unchanged,
+                Ok(Some(record)) if Fence::of(&self.job).admits(&record) && !record.state.is_finished() => {
                     self.job.work = record.work;
                     return RecordState::Ahead;
                 }
                 Ok(_) => self.progress.stop(StopReason::OwnershipLost),
                 Err(error) => {
                     stage_guard.get_or_insert_with(|| stage.enter(format!("will retry: {error}")));
-                    tokio::time::sleep(RETRY_BACKOFF).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -729,7 +740,7 @@ impl Runner {
                 _ => JobState::RollingBack,
             };
             match Box::pin(self.try_step(to)).await {
-                Ok(false) => tokio::time::sleep(RETRY_BACKOFF).await,
+                Ok(false) => tokio::time::sleep(RETRY_DELAY).await,
                 Ok(true) if to == JobStage::Initial => return,
                 // Ignore a timeout: a longer-running transaction may see a spurious duplicate, which is
                 // harmless.
@@ -740,7 +751,7 @@ impl Runner {
                         // The client learns the outcome from the job record.
                         RecordState::Lost => return,
                         RecordState::Ahead => drop(self.wait().await),
-                        RecordState::Unchanged => tokio::time::sleep(RETRY_BACKOFF).await,
+                        RecordState::Unchanged => tokio::time::sleep(RETRY_DELAY).await,
                     }
                 }
             }

@@ -18,6 +18,7 @@ use rutile_executor::context::{Effects, ExecutionSettings, StatementContext, Sta
 use rutile_expr::EvalContext;
 use rutile_planner::context::{Environment, PlanSettings, VariableScope};
 use rutile_schema::model::job::JobSettings;
+use rutile_schema::model::{TableChange, TableId, TableInfo, TableKey};
 use rutile_statistics::Statistics;
 use rutile_types::{Collation, Datum, FieldType, Locale, SqlMode, SystemZone, TimeZone};
 use rutile_vector::VectorIndexes;
@@ -106,6 +107,16 @@ impl JobHost {
             memory_queue: None,
         }
     }
+}
+
+/// Returns the tables whose definitions record a running job.
+pub(crate) fn tables_with_jobs(catalog: &Catalog) -> Vec<(TableId, TableChange)> {
+    let schema = catalog.snapshot();
+    let recorded = |table: &TableInfo| table.change.filter(|change| change.recorded);
+    schema
+        .tables_with(TableKey::Changing)
+        .filter_map(|(_, table)| Some((table.id, recorded(table)?)))
+        .collect()
 }
 
 /// An empty environment. Stored table expressions never read session state.

@@ -9,6 +9,7 @@ use rutile_proto::ids::Timestamp;
 use super::progress::ProgressTracker;
 use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
+use rutile_cluster::jobs::Fence;
 use rutile_error::{Error, Result};
 use rutile_schema::model::job::{DdlJob, JobId};
 
@@ -20,13 +21,13 @@ const SAFE_POINT_TTL: Duration = Duration::from_secs(600);
 pub struct JobOwnership {
     client: Client,
     pub id: JobId,
-    server: u64,
+    fence: Fence,
 }
 
 impl JobOwnership {
     /// Creates the ownership of the server named in the job record.
     pub fn new(job: &DdlJob, client: &Client) -> JobOwnership {
-        JobOwnership { client: client.clone(), id: job.id, server: job.server }
+        JobOwnership { client: client.clone(), id: job.id, fence: Fence::of(job) }
     }
 
     /// Fences a transaction, so that it cannot commit once another server owns the job.
@@ -43,7 +44,7 @@ impl JobOwnership {
     }
 
     async fn is_owner(&self, meta: &Meta<'_>) -> Result<bool> {
-        Ok(meta.job(self.id).await?.is_some_and(|record| record.server == self.server))
+        Ok(meta.job(self.id).await?.is_some_and(|record| self.fence.admits(&record)))
     }
 
     /// Saves the job's progress. Returns whether this server still owns the job.

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rutile_base::stage::ExecutionStage;
 use rutile_client::Client;
+use rutile_cluster::jobs::RateLimiter;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 use tokio::sync::Notify;
@@ -15,9 +15,6 @@ use tokio_util::sync::CancellationToken;
 use rutile_error::Result;
 use rutile_schema::model::TableId;
 use rutile_schema::model::job::{Checkpoint, JobProgress, JobStage};
-
-/// Maximum time before throttled work notices a new rate limit.
-const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The reason that a job is stopping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,10 +44,8 @@ struct ResumeState {
 pub struct ProgressTracker {
     rows_done: AtomicU64,
     rows_estimated: AtomicU64,
-    /// Rate limit; 0 means unlimited.
-    rows_per_s_max: AtomicU64,
-    /// When the rate limiter last admitted rows.
-    last_admitted: Mutex<Option<Instant>>,
+    /// Limits the rows per second.
+    limiter: RateLimiter,
     resume_state: Mutex<ResumeState>,
     /// Whether a checkpoint was ever created, so that a service safe point may exist.
     had_checkpoint: AtomicBool,
@@ -147,29 +142,20 @@ impl ProgressTracker {
         self.rows_done.fetch_add(rows, Ordering::Relaxed);
     }
 
-    /// Sets the rate limit in rows per second. 0 means unlimited.
-    pub fn set_limit(&self, rows_per_s: u64) {
-        self.rows_per_s_max.store(rows_per_s, Ordering::Relaxed);
-    }
-
-    /// Returns the rate limit in rows per second, if any.
-    pub fn limit(&self) -> Option<u64> {
-        Some(self.rows_per_s_max.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
+    /// Returns the limiter of the rows per second.
+    pub fn limiter(&self) -> &RateLimiter {
+        &self.limiter
     }
 
     /// Like [`Self::add_rows`], but sleeps to respect the rate limit. Must not be used while writers are
     /// blocked.
     pub async fn add_rows_throttled(&self, mut rows: u64) {
-        let mut since = self.last_admitted.lock().unwrap_or_else(Instant::now);
-        while let Some(limit) = self.limit().filter(|_| rows > 0 && self.stop_reason().is_none()) {
-            let batch = rows.min(((limit as f64 * LIMIT_POLL_INTERVAL.as_secs_f64()) as u64).max(1));
-            since += Duration::from_secs_f64(batch as f64 / limit as f64);
-            tokio::time::sleep_until(since.into()).await;
-            self.add_rows(batch);
-            rows -= batch;
+        while rows > 0 && self.stop_reason().is_none() {
+            let admitted = self.limiter.admit_some(rows).await;
+            self.add_rows(admitted);
+            rows -= admitted;
         }
         self.add_rows(rows);
-        *self.last_admitted.lock() = Some(Instant::now());
     }
 
     /// Marks a range as durably finished. Only one range may be in progress at a time.

@@ -308,6 +308,11 @@ async fn show(
     if let Statement::Show(show) = statement {
         result = replica::with_status(caller, &show.target, result).await?;
     }
+    if let Statement::Show(ast::Show { target: ast::ShowTarget::Jobs, .. }) = statement {
+        let jobs =
+            crate::job_list::list(caller.frame.instance(), &ctx.environment.security_context()).await?;
+        result = result.with_rows(jobs.into_iter().map(crate::show::tasks::job_row).collect());
+    }
     if let Some(condition) = result.condition(statement) {
         let matches = caller.runner().filter(&result.columns, &result.rows, &condition, request).await?;
         result.rows = matches.into_iter().map(|index| std::mem::take(&mut result.rows[index])).collect();

@@ -1,5 +1,6 @@
 //! The privileges that each command needs on the objects that it names. A plan lists its own (`runner::authorize`).
 
+use crate::job_list::{SHOW_DDL_JOBS, SHOW_REPLICATION, SHOW_TASKS};
 use crate::runner::Frame;
 use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
@@ -526,12 +527,12 @@ impl PrivilegeChecker<'_> {
 
     fn show(&self, target: &ShowTarget) -> Result<()> {
         match target {
-            ShowTarget::Tasks { .. } => self.access.check_global(&[Global::PROCESS, Global::BACKUP_ADMIN]),
+            ShowTarget::Tasks { .. } => self.access.check_global(SHOW_TASKS),
             // A binding holds a statement with its literals, which may be on any table.
             ShowTarget::Bindings { global: true } => {
                 self.access.check_global(&[Global::SUPER, Global::SYSTEM_VARIABLES_ADMIN, Global::SELECT])
             }
-            ShowTarget::DdlJobs { .. } => self.access.check_global(&[Global::SUPER]),
+            ShowTarget::DdlJobs { .. } => self.access.check_global(SHOW_DDL_JOBS),
             ShowTarget::Columns { table, .. } | ShowTarget::Index { table, .. } => {
                 self.check_show_table(table)
             }
@@ -582,9 +583,9 @@ impl PrivilegeChecker<'_> {
             ShowTarget::BinaryLogs
             | ShowTarget::BinaryLogStatus
             | ShowTarget::ReplicaStatus { .. }
-            | ShowTarget::ReplicaJob => self
-                .access
-                .check_global_as(&[Global::SUPER, Global::REPLICATION_CLIENT], "SUPER, REPLICATION CLIENT"),
+            | ShowTarget::ReplicaJob => {
+                self.access.check_global_as(SHOW_REPLICATION, "SUPER, REPLICATION CLIENT")
+            }
             ShowTarget::Replicas | ShowTarget::BinlogEvents { .. } => {
                 self.access.check_global(&[Global::REPLICATION_SLAVE])
             }
@@ -597,6 +598,7 @@ impl PrivilegeChecker<'_> {
             | ShowTarget::Grants { .. }
             | ShowTarget::ProcedureStatus
             | ShowTarget::FunctionStatus
+            | ShowTarget::Jobs
             | ShowTarget::RecycleBin
             | ShowTarget::StatsMeta
             | ShowTarget::StatsHistograms

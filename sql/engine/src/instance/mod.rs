@@ -70,7 +70,7 @@ use rutile_monitor::statements::StatementSummaries;
 use rutile_planner::plan::Plan;
 use rutile_schema::model::job::JobState;
 use rutile_statistics::Statistics;
-use rutile_statistics::worker::AutoAnalyze;
+use rutile_statistics::auto_analyze::AutoAnalyze;
 
 /// Server version string: the compatible MySQL version followed by the Rutile version.
 pub const VERSION: &str = concat!("8.4.6-rutile-", env!("CARGO_PKG_VERSION"));

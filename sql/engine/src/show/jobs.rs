@@ -2,12 +2,13 @@
 //! TiDB's.
 
 use rutile_catalog::meta;
+use rutile_cluster::jobs::ProgressReport;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, opt_string, string, uint};
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::SchemaState;
-use rutile_schema::model::job::{DdlJob, JobProgress, ProgressReport};
+use rutile_schema::model::job::{DdlJob, JobProgress};
 use rutile_types::{Datum, FieldType};
 
 use super::result::ShowResult;
@@ -42,7 +43,8 @@ pub async fn jobs(finished_limit: Option<u64>, ctx: &StatementContext) -> Result
 }
 
 fn row(job: &DdlJob, progress: Option<&JobProgress>, ctx: &StatementContext) -> Vec<Datum> {
-    let ProgressReport { done, percent, rate, remaining_s } = job.progress_report(progress);
+    let ProgressReport { done, percent, units_per_s, seconds_left } =
+        ProgressReport::of_ddl_job(job, progress);
     let number = |number: Option<u64>| number.map_or(Datum::Null, uint);
     vec![
         uint(job.id.0 as u64),
@@ -58,8 +60,8 @@ fn row(job: &DdlJob, progress: Option<&JobProgress>, ctx: &StatementContext) -> 
         job.ended_ms.map_or(Datum::Null, |ended_ms| datetime_from_ms(ended_ms, ctx)),
         string(job.state.name()),
         number(percent),
-        number(rate.map(|rate| rate as u64)),
-        number(remaining_s),
+        number(units_per_s.map(|rate| rate as u64)),
+        number(seconds_left),
         opt_string(job.error.as_ref().map(|error| format!("{}: {}", error.code, error.message))),
         string(&job.statement),
     ]

@@ -131,6 +131,8 @@ async fn rows(
         }
         W::Tasks { kind } => tasks::tasks(kind, ctx).await,
         W::DdlJobs { limit } => jobs::jobs(*limit, ctx).await,
+        // The dispatcher adds the rows, because they need the server's state.
+        W::Jobs => Ok(ShowResult::empty(tasks::JOB_TITLES)),
         W::RecycleBin => recycle_bin::entries(ctx).await,
         W::StatsMeta => statistics::meta(statement, ctx),
         W::StatsHistograms => statistics::histograms(statement, ctx).await,

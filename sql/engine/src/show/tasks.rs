@@ -1,4 +1,4 @@
-//! SHOW BACKUPS, RESTORES, IMPORTS and EXPORTS, and the result sets of BACKUP, RESTORE and EXPORT.
+//! SHOW JOBS, BACKUPS, RESTORES, IMPORTS and EXPORTS, and the result sets of BACKUP, RESTORE and EXPORT.
 
 use std::time::Duration;
 
@@ -13,6 +13,28 @@ use rutile_proto::ids::Timestamp;
 use rutile_types::Datum;
 
 use super::result::ShowResult;
+use crate::job_list::JobStatus;
+
+/// The columns of SHOW JOBS.
+pub(super) const JOB_TITLES: &str = "Kind:64 Job_id:n Subject:text State:64 Server:text Percent:n Seconds_left:n \
+                                     Begun_UTC:32 Details:text Error:text";
+
+/// Returns the row of SHOW JOBS for a job.
+pub(crate) fn job_row(job: JobStatus) -> Vec<Datum> {
+    let number = |number: Option<u64>| number.map_or(Datum::Null, uint);
+    vec![
+        string(job.kind.name()),
+        number(job.id),
+        string(job.subject),
+        string(job.phase.name()),
+        opt_string(job.server),
+        number(job.percent),
+        number(job.seconds_left),
+        job.started_ms.map_or(Datum::Null, time),
+        string(job.details),
+        opt_string(job.error),
+    ]
+}
 
 /// Lists continuous and scheduled backups, followed by the running and most recent tasks of this kind.
 pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResult> {
@@ -38,12 +60,13 @@ pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResu
     for task in
         BackgroundTask::list(&ctx.client).await?.iter().filter(|task| task.kind.eq_ignore_ascii_case(kind))
     {
+        let progress = task.progress();
         let [started, updated] = [task.started_ms, task.updated_ms].map(time);
         rows.push(vec![
             string(&task.subject),
             string(task.state()),
-            uint(task.percent()),
-            task.seconds_left().map_or(Datum::Null, uint),
+            progress.percent.map_or(Datum::Null, uint),
+            progress.seconds_left.map_or(Datum::Null, uint),
             started,
             updated,
         ]);

@@ -208,6 +208,8 @@ pub enum ShowTarget {
         /// `SHOW SLAVE STATUS`
         has_old_names: bool,
     },
+    /// `SHOW JOBS`
+    Jobs,
     /// `SHOW RECYCLEBIN`
     RecycleBin,
     /// `ADMIN SHOW REPLICA`

@@ -17,6 +17,7 @@ impl Parser<'_> {
         self.expect_kw("SHOW")?;
         let target = match self.eat_any(&["BACKUPS", "RESTORES", "IMPORTS", "EXPORTS"]) {
             Some(kinds) => ShowTarget::Tasks { kind: kinds.trim_end_matches('S') },
+            None if self.eat_kw("JOBS") => ShowTarget::Jobs,
             None if self.eat_kw("RECYCLEBIN") => ShowTarget::RecycleBin,
             None => self.show_target()?,
         };

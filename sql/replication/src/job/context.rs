@@ -12,7 +12,7 @@ use rutile_transfer::remote::RemoteServer;
 
 use super::progress::{CopiedTables, JobState};
 use crate::binlog::statement::Changed;
-use crate::host::{Attempt, ReplicaHost};
+use crate::host::{AttemptInputs, ReplicaHost};
 use crate::schema::Schema;
 use crate::scope::Scope;
 use crate::source::{Continuation, PACKET_BYTES_MAX, SESSION_SETUP, Source};
@@ -53,8 +53,8 @@ pub struct Job {
 
 impl Job {
     /// Finds the source, and checks that it can continue the job.
-    pub async fn open(attempt: Attempt, host: Arc<dyn ReplicaHost>) -> Result<Job> {
-        let Attempt { job: definition, checkpoint, applied_statement, address, user, report } = attempt;
+    pub async fn open(attempt: AttemptInputs, host: Arc<dyn ReplicaHost>) -> Result<Job> {
+        let AttemptInputs { job: definition, checkpoint, applied_statement, address, user, report } = attempt;
         let options = OptsBuilder::default()
             .ip_or_hostname(address.ip().to_string())
             .tcp_port(address.port())

@@ -24,7 +24,7 @@ use rutile_transfer::error::{Error, Result};
 
 use self::context::Job;
 use super::source::{Continuation, Source};
-use crate::host::{Attempt, Failure, ReplicaHost};
+use crate::host::{AttemptInputs, Failure, ReplicaHost};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,7 +35,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs an attempt until it fails or is dropped.
 pub fn replicate(
-    attempt: Attempt,
+    attempt: AttemptInputs,
     host: Arc<dyn ReplicaHost>,
 ) -> Pin<Box<dyn Future<Output = Failure> + Send>> {
     Box::pin(async move {

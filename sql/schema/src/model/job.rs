@@ -104,45 +104,16 @@ pub struct CloneWork {
     pub interruptions: Interruptions,
 }
 
-/// The progress of a job, for display.
-pub struct ProgressReport {
-    /// Rows processed.
-    pub done: u64,
-    pub percent: Option<u64>,
-    /// Rows per second.
-    pub rate: Option<f64>,
-    /// Estimated remaining time in seconds.
-    pub remaining_s: Option<u64>,
-}
-
 impl DdlJob {
-    /// Returns whether both records have the same owner and are at the same step.
+    /// Returns whether both records are at the same step.
     pub fn is_at_same_step(&self, other: &DdlJob) -> bool {
         let step = |job: &DdlJob| job.work.as_ref().map(|work| (work.since, work.target.physical_ids()));
-        self.server == other.server && step(self) == step(other)
+        step(self) == step(other)
     }
 
     /// Returns whether this is a clone that has not ended.
     pub fn is_unfinished_clone(&self) -> bool {
         self.cloning.is_some() && !self.state.is_finished()
-    }
-
-    /// Computes the progress report from the last recorded progress.
-    pub fn progress_report(&self, progress: Option<&JobProgress>) -> ProgressReport {
-        // Progress recorded for another stage does not apply to the current stage.
-        let stage = self.work.as_ref().map(|work| work.stage);
-        let stage = stage.or(self.is_unfinished_clone().then_some(JobStage::Copying));
-        let progress = progress.filter(|progress| Some(progress.stage) == stage);
-        let (done, estimated) =
-            progress.map_or((self.rows_done, 0), |now| (now.rows_done, now.rows_estimated));
-        let percent = match (self.state, estimated) {
-            (JobState::Done, _) => Some(100),
-            (_, 0) => None,
-            _ => Some(done * 100 / estimated.max(done)),
-        };
-        let rate = progress.map(|progress| progress.rows_per_s).filter(|rate| *rate >= 1.0);
-        let remaining_s = rate.map(|rate| (estimated.saturating_sub(done) as f64 / rate).ceil() as u64);
-        ProgressReport { done, percent, rate, remaining_s }
     }
 }
 

@@ -18,4 +18,5 @@ mod region_changes;
 mod runs;
 mod saturation;
 mod scale_out;
+mod takeover;
 mod workload;

@@ -33,6 +33,7 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("docs/vector-search.md", &["kitten\t0.01"]),
     ("docs/operations/backup.md", &["2\tchocolate"]),
     ("docs/operations/export.md", &["snapshot/shop/item/000000-0000.parquet", "rutile-export.json"]),
+    ("docs/operations/jobs.md", &[]),
     ("docs/operations/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
     ("docs/operations/schema-changes.md", &["chocolate"]),
     ("docs/operations/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE", "root@%"]),

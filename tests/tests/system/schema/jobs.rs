@@ -47,46 +47,6 @@ pub async fn wait_for_running_job(conn: &mut Conn) -> Result<JobRow> {
     }
 }
 
-/// The job owner is killed while its ADD INDEX waits for a transaction. Another server takes over.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn job_fails_over_when_owner_is_killed() -> Result<()> {
-    let _permit = Permit::acquire(Weight::TimingSensitive);
-    let mut db = Playground::start()?;
-    let second = SqlServer::start(&db)?;
-    let mut conn = db.connect("").await?;
-    conn.query_drop("CREATE DATABASE s").await?;
-    conn.query_drop("CREATE TABLE s.t (id INT PRIMARY KEY, k INT)").await?;
-    conn.query_drop("INSERT INTO s.t VALUES (1, 1)").await?;
-    let mut changer = rutile_tests::process::connect(second.port, "").await?;
-    wait_until(&mut changer, "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 's'", 1)
-        .await?;
-    conn.query_drop("BEGIN").await?;
-    conn.query_drop("INSERT INTO s.t VALUES (2, 2)").await?;
-    let change = tokio::spawn(async move { changer.query_drop("ALTER TABLE s.t ADD INDEX k (k)").await });
-    let mut other = rutile_tests::process::connect(second.port, "").await?;
-    wait_until(&mut other, WAITING, 1).await?;
-    let job = wait_for_running_job(&mut other).await?;
-    ensure!(job.schema_state == "delete only", "{job:?}");
-    drop(second);
-    ensure!(change.await?.is_err(), "the server was killed");
-    // The new owner handles control requests.
-    let start = Instant::now();
-    conn.query_drop(format!("ADMIN PAUSE DDL JOBS {}", job.id)).await?;
-    while jobs(&mut conn, "STATE = 'paused'").await?.is_empty() {
-        ensure!(start.elapsed() < Duration::from_secs(6), "no server took over the job");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    conn.query_drop(format!("ADMIN RESUME DDL JOBS {}", job.id)).await?;
-    conn.query_drop("COMMIT").await?;
-    // The index becomes public after the dead server's schema lease expires.
-    let index_exists =
-        "SELECT COUNT(*) FROM information_schema.statistics WHERE table_name = 't' AND index_name = 'k'";
-    wait_until(&mut conn, index_exists, 1).await?;
-    check_index(&mut conn, "s.t", "k", "k").await?;
-    conn.query_drop("ADMIN CHECK TABLE s.t").await?;
-    db.stop()
-}
-
 /// One client rebuilds a table and another adds an index, while a third writes and watches the progress. The
 /// job owner is then killed, and another server takes over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
