@@ -31,7 +31,9 @@ pub async fn findings(peers: &Peers, survey: &Survey) -> Vec<Finding> {
 /// Returns whether a job needs attention. Backups and the binary log have checks of their own.
 fn is_failing(job: &JobStatus) -> bool {
     let has_own_check = matches!(job.kind, JobType::Backup | JobType::Binlog);
-    let is_stuck = matches!(job.phase, Phase::Retrying | Phase::Stopped | Phase::Paused);
+    // Only a schema change pauses by itself. Other paused jobs may still have the error of their last attempt.
+    let has_paused_itself = job.kind == JobType::SchemaChange && job.phase == Phase::Paused;
+    let is_stuck = has_paused_itself || matches!(job.phase, Phase::Retrying | Phase::Stopped);
     is_stuck && job.error.is_some() && !has_own_check
 }
 

@@ -27,6 +27,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{BackupKind, BackupOptions};
 use rutile_proto::ids::Timestamp;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::incident::Incident;
 use super::policy::StoragePolicy;
@@ -113,6 +114,7 @@ impl BackupTasks {
             location: &task.location,
             generation: task.generation,
             fence,
+            deposed: CancellationToken::new(),
             storage,
             holds: TaskHolds::new(client, &task.location),
         };
@@ -126,6 +128,8 @@ struct Runner<'a> {
     location: &'a str,
     generation: u64,
     fence: Fence,
+    /// Cancelled once a read has shown that this runner no longer owns the task.
+    deposed: CancellationToken,
     storage: Result<BackupStorage>,
     holds: TaskHolds<'a>,
 }
@@ -151,6 +155,7 @@ impl Runner<'_> {
             biased;
             () = lease_lost => Err(backup_error("this server has lost its lease")),
             () = attempt.stopped() => Ok(()),
+            () = self.deposed.cancelled() => Ok(()),
             () = work => Ok(()),
         };
         // BACKUP STOP may have released a safe point just before this runner renewed it.
@@ -172,10 +177,13 @@ impl Runner<'_> {
         task.generation == self.generation && self.fence.admits(task)
     }
 
-    /// Reads the task. Fails unless this runner owns it.
+    /// Reads the task. Fails, and ends the attempt, unless this runner owns it.
     async fn task(&self) -> Result<BackupTask> {
         let task = BackupTask::read(self.client, self.location).await?;
-        task.filter(|task| self.owns(task)).ok_or_else(replaced_error)
+        task.filter(|task| self.owns(task)).ok_or_else(|| {
+            self.deposed.cancel();
+            replaced_error()
+        })
     }
 
     /// Changes the task. Fails unless this runner owns it, and it has not stopped.

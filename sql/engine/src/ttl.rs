@@ -133,7 +133,12 @@ impl RowExpiry {
             Schedule { jobs: ttl_jobs::load(&self.instance.client).await?, ..Schedule::default() };
         while !attempt.is_stopped() {
             self.has_records.store(!schedule.jobs.is_empty(), Ordering::Relaxed);
-            if self.is_paused() || !self.tick(&mut schedule).await? {
+            // The schedule outlives a failure to store a record, so that the next step does not start over.
+            let worked = if self.is_paused() { Ok(false) } else { self.tick(&mut schedule).await };
+            if let Err(error) = &worked {
+                tracing::debug!(%error, "cannot store the progress of row expiry; retrying");
+            }
+            if !worked.unwrap_or(false) {
                 attempt.pause(POLL_INTERVAL).await;
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! [`execute`] first runs a statement's uncorrelated subqueries, whose values become parameters, and then its
 //! body. A query is opened from the leaves up (`operator::open`): each node becomes a stream of batches over
-//! its inputs' streams. Sorting, hash joins and hash aggregation of large inputs use DataFusion's
+//! its inputs' streams. Merge joins, and the sorting and hash aggregation of large inputs, use DataFusion's
 //! operators; the others are implemented here. A point get builds no operator tree. Dropping a stream cancels
 //! everything below it.
 //!

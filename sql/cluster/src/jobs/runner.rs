@@ -329,9 +329,9 @@ impl Runner<'_> {
         let Err(error) = result else { return };
         let kind = self.kind.name();
         if running.failures.last_error.as_ref() == Some(&error) {
-            tracing::debug!(kind, error = %UserData(&error), "a job has failed again");
+            tracing::debug!(kind, job = ?key, error = %UserData(&error), "a job has failed again");
         } else {
-            tracing::warn!(kind, error = %UserData(&error), "a job was interrupted; it resumes at its checkpoint");
+            tracing::warn!(kind, job = ?key, error = %UserData(&error), "a job was interrupted; it resumes at its checkpoint");
         }
         let is_costly = running.attempt.has_discarded_work.load(Ordering::Relaxed);
         let costly = if is_costly { running.failures.costly.saturating_add(1) } else { 0 };

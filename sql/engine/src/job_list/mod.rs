@@ -115,6 +115,13 @@ pub fn list<'a>(
             lister.add_binlog().await?;
             lister.add_replication().await?;
         }
+        if !may_see(&[Global::PROCESS, Global::SUPER]) {
+            // No other statement shows such an account the servers, or the errors of other users' analyses.
+            for job in &mut lister.jobs {
+                job.server = None;
+                job.error.take_if(|_| job.kind == JobType::Statistics);
+            }
+        }
         Ok(in_display_order(lister.jobs))
     })
 }

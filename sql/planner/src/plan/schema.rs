@@ -116,8 +116,8 @@ impl Schema {
     }
 
     /// Returns the declared length of a row's strings, or `None` if rows can be very wide, as with LONGTEXT
-    /// or JSON. DataFusion's joins need it, because they fix the number of rows per batch before they have
-    /// seen any.
+    /// or JSON. The merge join needs it, because it fixes the number of rows per batch before it has seen
+    /// any.
     pub fn declared_row_bytes(&self) -> Option<usize> {
         let bytes = |column: &OutputColumn| match column.ty.family() {
             Family::String => Some(column.ty.flen as usize),

@@ -11,9 +11,10 @@ use arrow::compute::{filter_record_batch, is_not_null};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use rutile_error::{Error, Result};
-use rutile_planner::plan::SchemaRef;
+use rutile_expr::{EvalContext, Expr};
 use rutile_planner::plan::logical::JoinKind;
-use rutile_planner::plan::physical::HashJoin;
+use rutile_planner::plan::physical::{HashJoin, PhysicalPlan};
+use rutile_planner::plan::{OutputColumn, Schema, SchemaRef};
 use rutile_types::array;
 
 use super::spill;
@@ -31,7 +32,7 @@ pub(super) fn run(
 }
 
 async fn as_anti_join(
-    join: HashJoin,
+    mut join: HashJoin,
     (left, right): (RowStream, RowStream),
     schema: SchemaRef,
     ctx: ExecContext,
@@ -47,30 +48,59 @@ async fn as_anti_join(
         return Ok(left);
     }
     let (first_right, right) = small_input::peek(right).await?;
+    let output = schema.arrow();
+    let to_output = move |batch: RecordBatch| {
+        array::from_arrays(&output, batch.columns()[..output.fields().len()].to_vec(), batch.num_rows())
+    };
     if first_right.is_none() {
-        let output = schema.arrow();
-        let rename = move |batch: Result<RecordBatch>| {
-            let batch = batch?;
-            array::from_arrays(&output, batch.columns().to_vec(), batch.num_rows())
-        };
-        return Ok(left.map(rename).boxed());
+        return Ok(left.map(move |batch| to_output(batch?)).boxed());
     }
-    let eval = Arc::clone(&ctx.eval);
-    let left = left.map(move |batch| -> Result<RecordBatch> {
+    let (left, left_key) = with_key_column(left, &mut join.left, left_key, &ctx.eval);
+    let (right, right_key) = with_key_column(right, &mut join.right, right_key, &ctx.eval);
+    let left = left.map(|batch| -> Result<RecordBatch> {
         let batch = batch?;
-        let keys = left_key.eval(&eval, &batch)?;
-        Ok(filter_record_batch(&batch, &is_not_null(keys.as_ref())?)?)
+        Ok(filter_record_batch(&batch, &is_not_null(key_column(&batch))?)?)
     });
     let has_null = Arc::new(AtomicBool::new(false));
-    let eval = Arc::clone(&ctx.eval);
     let found_null = Arc::clone(&has_null);
-    let right = right.map(move |batch| -> Result<RecordBatch> {
-        let batch = batch?;
-        found_null.fetch_or(right_key.eval(&eval, &batch)?.logical_null_count() > 0, Ordering::Relaxed);
-        Ok(batch)
+    let right = right.inspect_ok(move |batch| {
+        found_null.fetch_or(key_column(batch).logical_null_count() > 0, Ordering::Relaxed);
     });
-    let join = Arc::new(HashJoin { kind: JoinKind::Anti, ..join });
-    let rows = spill::run(join, (left.boxed(), right.boxed()), schema, ctx, 0);
+    let keyed_schema = Arc::clone(&join.left.schema);
+    let join = Arc::new(HashJoin { kind: JoinKind::Anti, on: vec![(left_key, right_key)], ..join });
     // An anti join that builds on its left side returns no row before it has read the whole right side.
-    Ok(rows.try_filter(move |_| std::future::ready(!has_null.load(Ordering::Relaxed))).boxed())
+    let rows = spill::run(join, (left.boxed(), right.boxed()), keyed_schema, ctx, 0).map(move |batch| {
+        let batch = batch?;
+        // An empty batch still lets the statement yield.
+        to_output(if has_null.load(Ordering::Relaxed) { batch.slice(0, 0) } else { batch })
+    });
+    Ok(rows.boxed())
+}
+
+/// Appends the key to the rows of one side and to the schema of its `plan`, so that the key is evaluated only once.
+/// Returns the rows, and the expression that reads the new column.
+fn with_key_column(
+    rows: RowStream,
+    plan: &mut PhysicalPlan,
+    key: Expr,
+    eval: &Arc<EvalContext>,
+) -> (RowStream, Expr) {
+    let position = plan.schema.len();
+    let mut columns = plan.schema.columns.clone();
+    columns.push(OutputColumn::computed(position, "", key.field_type().clone()));
+    plan.schema = Schema::new(columns);
+    let schema = plan.schema.arrow();
+    let column = Expr::column(position, "", key.field_type().clone());
+    let eval = Arc::clone(eval);
+    let rows = rows.map(move |batch| {
+        let batch = batch?;
+        let mut columns = batch.columns().to_vec();
+        columns.push(key.eval(&eval, &batch)?);
+        array::from_arrays(&schema, columns, batch.num_rows())
+    });
+    (rows.boxed(), column)
+}
+
+fn key_column(batch: &RecordBatch) -> &dyn Array {
+    batch.column(batch.num_columns() - 1).as_ref()
 }
