@@ -27,7 +27,7 @@ RUN_PROFILE := release
 FIRST_BUILD := 25 to 50 minutes on two cores, and 25 more if RocksDB has to be compiled. QUICK=1 builds a slow server sooner
 else
 RUN_PROFILE := quick
-FIRST_BUILD := 10 to 15 minutes on two cores, and more if RocksDB has to be compiled
+FIRST_BUILD := a third as long as without QUICK=1, about 17 minutes on two slow cores, and more if RocksDB has to be compiled
 endif
 
 run: ## Build and start a database, and print how to connect. Option: QUICK=1, an unoptimized build for a first look.
