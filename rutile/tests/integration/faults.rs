@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::support::*;
 use bytes::Bytes;
+use rutile::playground::Playground;
 use rutile_client::{Client, Error, LockOptions, ScanOptions, TxnOptions};
 use rutile_proto::key::KeyRange;
 use rutile_proto::pdpb;
@@ -113,9 +114,23 @@ async fn forward(mut client: TcpStream, store: SocketAddr, state: Shared) -> std
     }
 }
 
-/// Starts a proxy and registers its address in PD as the store's.
-async fn behind_proxy(playground: &rutile::playground::Playground) -> Proxy {
-    let proxy = Proxy::start(playground.addresses().kv[0]).await;
+/// Returns a client that is connected to the store through the proxy, at least until the next cut.
+///
+/// The store registers its own address again every ten seconds, and a client asks for the address after a cut. Each
+/// case therefore needs a new client.
+async fn client_behind(proxy: &Proxy, playground: &Playground) -> Client {
+    loop {
+        register(proxy, playground).await;
+        let client = grpc_client(playground).await;
+        read(&client, &key("connect", 0)).await;
+        if client.pd().all_stores().await.unwrap()[0].address == proxy.addr.to_string() {
+            return client;
+        }
+    }
+}
+
+/// Registers the proxy's address in PD as the store's.
+async fn register(proxy: &Proxy, playground: &Playground) {
     let pd = rutile_net::endpoint(&playground.addresses().pd.to_string()).unwrap();
     let mut pd = PdClient::connect(pd).await.unwrap();
     let header = Some(pdpb::RequestHeader {
@@ -127,7 +142,6 @@ async fn behind_proxy(playground: &rutile::playground::Playground) -> Proxy {
     let response =
         pd.put_store(pdpb::PutStoreRequest { header, store: Some(store) }).await.unwrap().into_inner();
     assert!(response.header.is_none_or(|h| h.error.is_none()));
-    proxy
 }
 
 struct Scenario {
@@ -186,14 +200,14 @@ async fn number(client: &Client, keys: &[Bytes], case: &str) -> u64 {
 async fn commit_with_lost_response_reports_true_result() {
     let playground = playground(|_| ()).await;
     let direct = playground.client();
-    let proxy = behind_proxy(&playground).await;
-    let client = grpc_client(&playground).await;
+    let proxy = Proxy::start(playground.addresses().kv[0]).await;
     for Scenario { name, options, keys } in scenarios(&direct).await {
         for direction in [Direction::Requests, Direction::Responses] {
             let before = proxy.cuts();
             for chunks in 0..10 {
                 let case = format!("{name}, {direction:?} cut after {chunks} chunks");
                 let old = number(&direct, &keys, &case).await;
+                let client = client_behind(&proxy, &playground).await;
                 proxy.arm(direction, chunks);
                 let result = add_one(&client, options.clone(), &keys).await;
                 proxy.disarm();
@@ -217,10 +231,10 @@ async fn reads_are_retried() {
     let keys: Vec<Bytes> = (0..3000).map(|i| key("read", i)).collect();
     write(&direct, optimistic(), &keys, "a value").await.unwrap();
     direct.split_region(&keys[1500]).await.unwrap();
-    let proxy = behind_proxy(&playground).await;
-    let client = grpc_client(&playground).await;
+    let proxy = Proxy::start(playground.addresses().kv[0]).await;
     for direction in [Direction::Requests, Direction::Responses] {
         for chunks in 0..6 {
+            let client = client_behind(&proxy, &playground).await;
             proxy.arm(direction, chunks);
             let view = client.snapshot(client.timestamp().await.unwrap());
             assert_eq!(view.get(&keys[7]).await.unwrap().as_deref(), Some(&b"a value"[..]));
@@ -238,10 +252,10 @@ async fn reads_are_retried() {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_requests_on_a_broken_stream_complete() {
     let playground = playground(|_| ()).await;
-    let proxy = behind_proxy(&playground).await;
-    let client = grpc_client(&playground).await;
+    let proxy = Proxy::start(playground.addresses().kv[0]).await;
     for chunks in 0..2 {
         let name = format!("many{chunks}");
+        let client = client_behind(&proxy, &playground).await;
         proxy.arm(Direction::Responses, chunks);
         let writers = (0..200).map(|i| {
             let client = client.clone();
