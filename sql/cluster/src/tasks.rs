@@ -87,11 +87,11 @@ impl TaskAssignment {
 
 /// How long a server may miss its renewals before its job moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Patience {
+pub enum FailoverDelay {
     /// Until the server is unresponsive, which takes 2 s.
-    Short,
+    UntilUnresponsive,
     /// Until the server's lease has expired, which takes 6 s. This suits jobs whose takeover discards much work.
-    Lease,
+    UntilLeaseExpires,
 }
 
 /// The registry, as one server has read it at one timestamp.
@@ -107,10 +107,10 @@ pub struct ServerView {
 
 impl ServerView {
     /// Returns the assignment of the cluster's tasks.
-    pub fn assignment(&self, patience: Patience) -> &TaskAssignment {
-        match patience {
-            Patience::Short => &self.responsive,
-            Patience::Lease => &self.leased,
+    pub fn assignment(&self, delay: FailoverDelay) -> &TaskAssignment {
+        match delay {
+            FailoverDelay::UntilUnresponsive => &self.responsive,
+            FailoverDelay::UntilLeaseExpires => &self.leased,
         }
     }
 }

@@ -17,7 +17,7 @@ use rutile_catalog::Catalog;
 use rutile_catalog::meta::replica::{Progress, Record, ReplicaFence};
 use rutile_client::Snapshot;
 use rutile_cluster::jobs::{Attempt, JobKey, JobKind, PendingJob, Placement, Servers};
-use rutile_cluster::tasks::{ClusterTask, Patience};
+use rutile_cluster::tasks::{ClusterTask, FailoverDelay};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
@@ -185,8 +185,10 @@ impl JobKind for Replication {
             && !self.instance.drain.closing.is_cancelled()
         {
             // A new attempt repeats the unfinished part of a copy or of a large transaction.
-            let placement =
-                Placement::WhileAssigned { task: ClusterTask::Replication, patience: Patience::Lease };
+            let placement = Placement::WhileAssigned {
+                task: ClusterTask::Replication,
+                delay: FailoverDelay::UntilLeaseExpires,
+            };
             let job = job.clone();
             let resume =
                 move |attempt| async move { replicate(&self.instance, job, &self.acceptor, attempt).await };

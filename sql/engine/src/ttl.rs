@@ -17,7 +17,7 @@ use rutile_catalog::service::now_ms;
 use rutile_cluster::jobs::{
     Attempt, JobKey, JobKind, PendingJob, Placement, RateLimiter, Servers, retry_delay,
 };
-use rutile_cluster::tasks::{ClusterTask, Patience};
+use rutile_cluster::tasks::{ClusterTask, FailoverDelay};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_executor::dml::expire::{self, ExpiredKeys};
@@ -113,8 +113,10 @@ impl JobKind for RowExpiry {
         let has_tables = self.instance.catalog.snapshot().tables_with(TableKey::Expiring).next().is_some();
         let mut jobs = Vec::new();
         if (has_tables || self.has_records.load(Ordering::Relaxed)) && !self.is_paused() {
-            let placement =
-                Placement::WhileAssigned { task: ClusterTask::RowExpiry, patience: Patience::Short };
+            let placement = Placement::WhileAssigned {
+                task: ClusterTask::RowExpiry,
+                delay: FailoverDelay::UntilUnresponsive,
+            };
             jobs.push(PendingJob::new(JobKey::RowExpiry, placement, |attempt| self.run(attempt)));
         }
         Box::pin(std::future::ready(Ok(jobs)))

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use rutile_base::{MemoryBudget, MemoryTracker};
 use rutile_catalog::service::Catalog;
 use rutile_cluster::jobs::{JobKey, JobKind, PendingJob, Placement, Servers};
-use rutile_cluster::tasks::{ClusterTask, Patience, TaskAssignment};
+use rutile_cluster::tasks::{ClusterTask, FailoverDelay, TaskAssignment};
 use rutile_error::Result;
 use rutile_schema::model::lock::LockKey;
 use rutile_schema::model::{TableAccess, TableEntry, TableId, TableInfo, TableKind};
@@ -126,7 +126,7 @@ impl JobKind for AutoAnalyzer {
             let id = entry.1.id;
             let placement = Placement::StartedWhereAssigned {
                 task: ClusterTask::AutoAnalyze(id),
-                patience: Patience::Short,
+                delay: FailoverDelay::UntilUnresponsive,
             };
             Ok(vec![PendingJob::new(JobKey::Analysis(id), placement, move |_| self.run(entry, candidates))])
         })
@@ -162,7 +162,7 @@ impl AutoAnalyzer {
         if due.is_empty() {
             for (outdated, limit) in [(large, usize::MAX), (small, SMALL_TABLES_MAX)] {
                 if outdated.begin_search() {
-                    let assignment = servers.view().await?.assignment(Patience::Short);
+                    let assignment = servers.view().await?.assignment(FailoverDelay::UntilUnresponsive);
                     due.extend(self.find_due(&outdated.tables, limit, assignment, analyzed, settings));
                 }
             }
@@ -172,7 +172,11 @@ impl AutoAnalyzer {
         while let Some(id) = due.pop_front() {
             if let (Some(entry), Some(counts)) = (schema.table_by_id(id), self.statistics.counts(id))
                 && self.is_due(entry, counts, settings)
-                && servers.view().await?.assignment(Patience::Short).is_local(ClusterTask::AutoAnalyze(id))
+                && servers
+                    .view()
+                    .await?
+                    .assignment(FailoverDelay::UntilUnresponsive)
+                    .is_local(ClusterTask::AutoAnalyze(id))
             {
                 return Ok(Some(entry.clone()));
             }

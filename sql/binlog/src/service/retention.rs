@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_catalog::meta::binlog as catalog_log;
 use rutile_cluster::jobs::{Attempt, JobKey, JobKind, PendingJob, Placement, Servers};
-use rutile_cluster::tasks::{ClusterTask, Patience};
+use rutile_cluster::tasks::{ClusterTask, FailoverDelay};
 use rutile_error::Result;
 use rutile_proto::ids::Timestamp;
 
@@ -63,7 +63,10 @@ impl JobKind for BinlogRetention {
         let head = self.binlog.cached();
         let mut jobs = Vec::new();
         if self.is_switch_interrupted() || head.enabled || head.swept < head.start() {
-            let placement = Placement::WhileAssigned { task: ClusterTask::Binlog, patience: Patience::Short };
+            let placement = Placement::WhileAssigned {
+                task: ClusterTask::Binlog,
+                delay: FailoverDelay::UntilUnresponsive,
+            };
             jobs.push(PendingJob::new(JobKey::BinlogRetention, placement, |attempt| self.run(attempt)));
         }
         Box::pin(std::future::ready(Ok(jobs)))

@@ -9,7 +9,7 @@ use rutile_catalog::meta::binlog as catalog_log;
 use rutile_catalog::meta::binlog::FollowedRecord;
 use rutile_client::{FeedEvent, FeedOptions, KeyChange, clock};
 use rutile_cluster::jobs::{Attempt, Claimant, Fence, JobKey, JobKind, PendingJob, Placement, Servers};
-use rutile_cluster::tasks::{ClusterTask, Patience};
+use rutile_cluster::tasks::{ClusterTask, FailoverDelay};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_proto::ids::Timestamp;
@@ -65,8 +65,12 @@ impl JobKind for BinlogSequencer {
             // A new sequencer starts a large transaction over, so one late renewal of a busy server must not be enough
             // to depose its sequencer then.
             let is_far_behind = clock::age_ms(Timestamp(head.checkpoint)) >= LONG_LAG_MS;
-            let patience = if is_far_behind { Patience::Lease } else { Patience::Short };
-            let placement = Placement::StartedWhereAssigned { task: ClusterTask::Binlog, patience };
+            let delay = if is_far_behind {
+                FailoverDelay::UntilLeaseExpires
+            } else {
+                FailoverDelay::UntilUnresponsive
+            };
+            let placement = Placement::StartedWhereAssigned { task: ClusterTask::Binlog, delay };
             jobs.push(PendingJob::new(JobKey::BinlogSequencer, placement, |attempt| self.run(attempt)));
         }
         Box::pin(std::future::ready(Ok(jobs)))

@@ -1,6 +1,6 @@
 //! The rules that say which server starts and which server stops an attempt. They do no I/O.
 
-use crate::tasks::{ClusterTask, Patience, ServerView};
+use crate::tasks::{ClusterTask, FailoverDelay, ServerView};
 
 /// The rule that places a job on a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,9 +12,9 @@ pub enum Placement {
     /// This suits jobs that also write outside the cluster, where no fence reaches.
     HandedOver { task: ClusterTask, owner: Option<u64> },
     /// The job runs while `task` is assigned to the server.
-    WhileAssigned { task: ClusterTask, patience: Patience },
+    WhileAssigned { task: ClusterTask, delay: FailoverDelay },
     /// The job starts where `task` is assigned, and runs until it ends or its fence stops it.
-    StartedWhereAssigned { task: ClusterTask, patience: Patience },
+    StartedWhereAssigned { task: ClusterTask, delay: FailoverDelay },
     /// The job is addressed to this server, and no other server lists it.
     Local,
 }
@@ -44,23 +44,24 @@ impl Placement {
                 let is_held = owner.is_some_and(|owner| view.live.contains(&owner));
                 !is_held && view.responsive.is_local(task)
             }
-            Placement::WhileAssigned { task, patience }
-            | Placement::StartedWhereAssigned { task, patience } => view.assignment(patience).is_local(task),
+            Placement::WhileAssigned { task, delay } | Placement::StartedWhereAssigned { task, delay } => {
+                view.assignment(delay).is_local(task)
+            }
             Placement::Local => true,
         }
     }
 
     /// Returns the task whose assignment a running attempt has to follow, if there is one.
-    pub(super) fn followed_task(self) -> Option<(ClusterTask, Patience)> {
+    pub(super) fn followed_task(self) -> Option<(ClusterTask, FailoverDelay)> {
         match self {
-            Placement::HandedOver { task, .. } => Some((task, Patience::Short)),
-            Placement::WhileAssigned { task, patience } => Some((task, patience)),
+            Placement::HandedOver { task, .. } => Some((task, FailoverDelay::UntilUnresponsive)),
+            Placement::WhileAssigned { task, delay } => Some((task, delay)),
             _ => None,
         }
     }
 
     /// Returns whether the server that has read `view` should stop its attempt.
     pub(super) fn should_stop(self, view: &ServerView) -> bool {
-        self.followed_task().is_some_and(|(task, patience)| !view.assignment(patience).is_local(task))
+        self.followed_task().is_some_and(|(task, delay)| !view.assignment(delay).is_local(task))
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 
 use super::{Claimant, Fence, FencedRecord, Placement, TokenKind};
-use crate::tasks::{Candidate, ClusterTask, Patience, ServerView, TaskAssignment};
+use crate::tasks::{Candidate, ClusterTask, FailoverDelay, ServerView, TaskAssignment};
 
 const SERVERS: usize = 3;
 /// Number of stalls and kills in one history.
@@ -36,7 +36,7 @@ impl<const IS_EPOCH: bool> FencedRecord for Record<IS_EPOCH> {
     }
 }
 
-/// How a server appears in the registry. Only a responsive server takes steps.
+/// How a server appears in the registry. Only a responsive server polls, claims and writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Health {
     Responsive,
@@ -96,12 +96,14 @@ impl Model {
         match self.kind {
             Kind::SchemaChange => Placement::Owned { owner: token.unwrap() },
             Kind::Backup => Placement::HandedOver { task: ClusterTask::ContinuousBackup, owner: token },
-            Kind::Sequencer => {
-                Placement::StartedWhereAssigned { task: ClusterTask::Binlog, patience: Patience::Short }
-            }
-            Kind::Replication => {
-                Placement::WhileAssigned { task: ClusterTask::Replication, patience: Patience::Lease }
-            }
+            Kind::Sequencer => Placement::StartedWhereAssigned {
+                task: ClusterTask::Binlog,
+                delay: FailoverDelay::UntilUnresponsive,
+            },
+            Kind::Replication => Placement::WhileAssigned {
+                task: ClusterTask::Replication,
+                delay: FailoverDelay::UntilLeaseExpires,
+            },
         }
     }
 

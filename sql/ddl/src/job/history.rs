@@ -9,7 +9,7 @@ use rutile_catalog::meta::Meta;
 use rutile_catalog::{Catalog, meta};
 use rutile_client::{TxnMode, TxnOptions};
 use rutile_cluster::jobs::{Attempt, JobKey, JobKind, PendingJob, Placement, Servers};
-use rutile_cluster::tasks::{ClusterTask, Patience};
+use rutile_cluster::tasks::{ClusterTask, FailoverDelay};
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::job::{JobId, JobState};
@@ -38,8 +38,10 @@ impl JobKind for HistoryPruning {
     }
 
     fn pending<'a>(self: Arc<Self>, _: &'a Servers<'_>) -> BoxFuture<'a, Result<Vec<PendingJob>>> {
-        let placement =
-            Placement::WhileAssigned { task: ClusterTask::JobFailover, patience: Patience::Short };
+        let placement = Placement::WhileAssigned {
+            task: ClusterTask::JobFailover,
+            delay: FailoverDelay::UntilUnresponsive,
+        };
         let job = PendingJob::new(JobKey::DdlHistory, placement, |attempt| self.run(attempt));
         Box::pin(std::future::ready(Ok(vec![job])))
     }

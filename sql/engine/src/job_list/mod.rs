@@ -27,7 +27,7 @@ use rutile_catalog::meta::ttl_jobs;
 use rutile_cluster::background_task::BackgroundTask;
 use rutile_cluster::jobs::{FencedRecord, ProgressReport};
 use rutile_cluster::peers::PeerRequest;
-use rutile_cluster::tasks::{ClusterTask, Patience, ServerView};
+use rutile_cluster::tasks::{ClusterTask, FailoverDelay, ServerView};
 use rutile_error::Result;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::release::Release;
@@ -155,8 +155,8 @@ impl Lister<'_> {
     }
 
     /// Returns the address of the server to which a task is assigned.
-    fn assignee(&self, task: ClusterTask, patience: Patience) -> Option<String> {
-        self.address_of(self.view.assignment(patience).server_of(task)?)
+    fn assignee(&self, task: ClusterTask, delay: FailoverDelay) -> Option<String> {
+        self.address_of(self.view.assignment(delay).server_of(task)?)
     }
 
     async fn add_ddl_jobs(&mut self) -> Result<()> {
@@ -239,7 +239,7 @@ impl Lister<'_> {
         let schema = self.instance.catalog.snapshot();
         let records = ttl_jobs::load(&self.instance.client).await?;
         let is_enabled = value_by_name(&self.instance.globals(), "rutile_ttl_job_enable").is_on();
-        let server = self.assignee(ClusterTask::RowExpiry, Patience::Short);
+        let server = self.assignee(ClusterTask::RowExpiry, FailoverDelay::UntilUnresponsive);
         for (database, table) in schema.tables_with(TableKey::Expiring) {
             if !self.access.can_see_table(&database.name, &table.name) {
                 continue;
@@ -304,7 +304,7 @@ impl Lister<'_> {
         }
         let phase = if state.incident.is_some() { Phase::Stopped } else { Phase::Running };
         self.jobs.push(JobStatus {
-            server: self.assignee(ClusterTask::Binlog, Patience::Short),
+            server: self.assignee(ClusterTask::Binlog, FailoverDelay::UntilUnresponsive),
             details: format!("{} bytes, lag {} s", state.size_bytes, state.lag.as_secs()),
             error: state.incident,
             ..JobStatus::new(JobType::Binlog, "sequencer".to_owned(), phase)
@@ -328,7 +328,9 @@ impl Lister<'_> {
         let position =
             status.position.as_ref().map(|position| format!(", at {position}")).unwrap_or_default();
         self.jobs.push(JobStatus {
-            server: self.assignee(ClusterTask::Replication, Patience::Lease).filter(|_| status.is_running()),
+            server: self
+                .assignee(ClusterTask::Replication, FailoverDelay::UntilLeaseExpires)
+                .filter(|_| status.is_running()),
             percent: (!status.is_copied).then(|| status.copy_percent()),
             details: format!("{}{position}", status.summary()),
             error: status.error().map(str::to_owned),
