@@ -12,7 +12,8 @@ use rutile_error::{Error, Result};
 use rutile_operators::memory_pool::{may_buffer, working_bytes};
 use rutile_types::batch_size::row_bytes_max;
 
-use super::matcher::{INDEX_BYTES_PER_ROW, Matcher};
+use super::hash_index::INDEX_BYTES_PER_ROW;
+use super::matcher::Matcher;
 use super::replay;
 use crate::context::RowBuffer;
 use crate::operator::cooperative::with_yielding;

@@ -11,11 +11,9 @@ use std::sync::Arc;
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, DynComparator, UInt32Array, make_comparator, new_null_array,
 };
-use arrow::buffer::NullBuffer;
 use arrow::compute::{SortOptions, concat_batches, filter_record_batch, not, take};
 use arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef, UInt32Type};
 use arrow::record_batch::RecordBatch;
-use datafusion_common::hash_utils::{RandomState, create_hashes};
 use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -23,20 +21,13 @@ use rutile_base::Reservation;
 use rutile_error::Result;
 use rutile_expr::expr::eval::bools_to_ints;
 use rutile_expr::{EvalContext, Expr, batch};
-use rutile_operators::error::from_datafusion;
 use rutile_planner::plan::logical::JoinKind;
 use rutile_planner::plan::physical::PhysicalPlan;
 use rutile_types::array;
 use rutile_types::batch_size::{row_bytes_max, rows_per_batch};
 
+use super::hash_index::{END, HashIndex, INDEX_BYTES_PER_ROW, UNHASHED_ROWS_MAX};
 use crate::operator::{ExecContext, RowStream};
-
-/// Maximum number of rows in a table that is searched without hashing.
-const UNHASHED_ROWS_MAX: usize = 8;
-/// Memory of a table's hash index per row.
-pub(super) const INDEX_BYTES_PER_ROW: usize = 24;
-/// The end of a chain of rows.
-const END: u32 = u32::MAX;
 
 /// The conditions and output of a join.
 pub(super) struct Matcher {
@@ -78,14 +69,12 @@ pub(super) struct JoinSpec<'p> {
     pub probes_with_left: bool,
 }
 
-/// The rows of one side, chained by the hash of their keys.
+/// The rows of one side, with an index of their keys.
 pub(super) struct Table {
     rows: RecordBatch,
     row_bytes_max: usize,
     keys: Vec<ArrayRef>,
-    /// The first row of each bucket. The length is a power of two.
-    heads: Vec<u32>,
-    next: Vec<u32>,
+    index: HashIndex,
     /// Whether each row has had a match. Empty unless the table's side is preserved.
     matched: Mutex<Vec<bool>>,
     _memory: Reservation,
@@ -125,26 +114,17 @@ impl Matcher {
         drop(batches);
         let count = rows.num_rows();
         let keys = self.keys(&self.table_keys, &rows)?;
-        let is_hashed = count > UNHASHED_ROWS_MAX && !keys.is_empty();
         if count > UNHASHED_ROWS_MAX {
             let sizes = rows.columns().iter().map(|column| column.to_data().get_slice_memory_size());
             memory.grow(sizes.sum::<Result<usize, _>>()? + count * INDEX_BYTES_PER_ROW)?;
         }
-        let buckets = if is_hashed { (2 * count).next_power_of_two() } else { 1 };
-        let mut heads = vec![END; buckets];
-        let mut next = vec![END; count];
-        let hashes = hashes(&keys, count, buckets)?;
-        let nulls = self.unmatchable(&keys);
-        for row in (0..count).rev().filter(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row))) {
-            next[row] = std::mem::replace(&mut heads[bucket(&hashes, row, buckets)], row as u32);
-        }
+        let index = HashIndex::new(&keys, count, self.null_equal)?;
         let matched = Mutex::new(vec![false; if self.table_kind.is_some() { count } else { 0 }]);
         Ok(Arc::new(Table {
             row_bytes_max: row_bytes_max(&rows),
             rows,
             keys,
-            heads,
-            next,
+            index,
             matched,
             _memory: memory,
         }))
@@ -219,10 +199,14 @@ impl Matcher {
         let keys = self.keys(&self.probe_keys, &rows)?;
         let pairs = keys.iter().zip(&table.keys);
         let comparators = pairs.map(|(a, b)| make_comparator(a.as_ref(), b.as_ref(), SortOptions::default()));
+        // This also checks that the keys of both sides have the same types.
+        let mut comparators: Vec<DynComparator> = comparators.collect::<Result<_, _>>()?;
+        if !table.index.has_collisions() {
+            comparators.clear();
+        }
         Ok(Probe {
-            comparators: comparators.collect::<Result<_, _>>()?,
-            hashes: hashes(&keys, rows.num_rows(), table.heads.len())?,
-            nulls: self.unmatchable(&keys),
+            comparators,
+            first_candidates: table.index.first_rows(&keys, rows.num_rows())?,
             pairs_max: rows_per_batch(table.row_bytes_max + row_bytes_max(&rows)),
             matcher: Arc::clone(self),
             table: Arc::clone(table),
@@ -243,14 +227,6 @@ impl Matcher {
             })
         };
         exprs.iter().map(key).collect()
-    }
-
-    /// Returns a mask in which the rows that can match nothing because of a NULL key are null.
-    fn unmatchable(&self, keys: &[ArrayRef]) -> Option<NullBuffer> {
-        let add = |nulls: Option<NullBuffer>, key: &ArrayRef| {
-            NullBuffer::union(nulls.as_ref(), key.logical_nulls().as_ref())
-        };
-        if self.null_equal { None } else { keys.iter().fold(None, add) }
     }
 
     /// Returns whether the output depends only on whether a probe row has a match.
@@ -280,20 +256,6 @@ fn preserved_output(
     let missing = fields.iter().skip(start).take(fields.len() - columns.len());
     columns.splice(start..start, missing.map(|field| new_null_array(field.data_type(), rows.num_rows())));
     array::from_arrays(schema, columns, rows.num_rows())
-}
-
-/// Returns the hash of each row's keys, or nothing if there is only one bucket.
-fn hashes(keys: &[ArrayRef], rows: usize, buckets: usize) -> Result<Vec<u64>> {
-    if buckets == 1 {
-        return Ok(Vec::new());
-    }
-    let mut hashes = vec![0; rows];
-    create_hashes(keys, &RandomState::with_seed(0), &mut hashes).map_err(from_datafusion)?;
-    Ok(hashes)
-}
-
-fn bucket(hashes: &[u64], row: usize, buckets: usize) -> usize {
-    hashes.get(row).map_or(0, |hash| *hash as usize & (buckets - 1))
 }
 
 impl PairFilter {
@@ -329,10 +291,10 @@ pub(super) struct Probe {
     matcher: Arc<Matcher>,
     table: Arc<Table>,
     rows: RecordBatch,
-    /// For each key, compares a probe row with a table row.
+    /// For each key, compares a probe row with a table row. Empty if every candidate has the key of its probe row.
     comparators: Vec<DynComparator>,
-    hashes: Vec<u64>,
-    nulls: Option<NullBuffer>,
+    /// For each probe row, the table row at which its search begins.
+    first_candidates: Vec<u32>,
     pairs_max: usize,
     /// The first probe row that is not finished.
     row: usize,
@@ -357,7 +319,9 @@ impl Probe {
         let pairs = self.filtered(pairs)?;
         if let Some(kind) = self.matcher.table_kind {
             let mut matched = self.table.matched.lock();
-            pairs.iter().for_each(|(_, row)| matched[*row as usize] = true);
+            for (_, row) in &pairs {
+                matched[*row as usize] = true;
+            }
             if kind != JoinKind::Left {
                 return Ok(RecordBatch::new_empty(Arc::clone(&self.matcher.schema)));
             }
@@ -367,7 +331,8 @@ impl Probe {
             let has_matched = (matched_before && self.row == first)
                 || pairs.last().is_some_and(|(row, _)| *row as usize == self.row);
             if has_matched && self.matcher.tests_existence() {
-                (self.row, self.resume_at) = (self.row + 1, None);
+                self.row += 1;
+                self.resume_at = None;
             } else {
                 self.has_matched = has_matched;
             }
@@ -420,11 +385,7 @@ impl Probe {
         let mut pairs = Vec::with_capacity(self.rows.num_rows() - self.row);
         while self.row < self.rows.num_rows() {
             let row = self.row;
-            let mut candidate = match self.resume_at.take() {
-                Some(candidate) => candidate,
-                None if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) => END,
-                None => table.heads[bucket(&self.hashes, row, table.heads.len())],
-            };
+            let mut candidate = self.resume_at.take().unwrap_or(self.first_candidates[row]);
             while candidate != END {
                 if pairs.len() == self.pairs_max {
                     self.resume_at = Some(candidate);
@@ -436,7 +397,7 @@ impl Probe {
                         break;
                     }
                 }
-                candidate = table.next[candidate as usize];
+                candidate = table.index.next_row(candidate);
             }
             self.row += 1;
         }

@@ -23,7 +23,7 @@ use rutile_planner::plan::SchemaRef as PlanSchemaRef;
 use rutile_planner::plan::physical::HashJoin;
 use rutile_types::batch_size::{BATCH_ROWS_MAX, string_bytes};
 
-use super::matcher::INDEX_BYTES_PER_ROW;
+use super::hash_index::INDEX_BYTES_PER_ROW;
 use super::{hash_join_in_memory, replay};
 use crate::operator::{ExecContext, RowStream};
 
