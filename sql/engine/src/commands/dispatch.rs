@@ -313,6 +313,13 @@ async fn show(
             crate::job_list::list(caller.frame.instance(), &ctx.environment.security_context()).await?;
         result = result.with_rows(jobs.into_iter().map(crate::show::tasks::job_row).collect());
     }
+    if let Statement::Show(show) = statement
+        && matches!(show.target, ast::ShowTarget::Jobs | ast::ShowTarget::DdlJobs { .. })
+    {
+        // The job records can be newer than this server's catalog. A client that has seen a job end expects its
+        // next statement to find the job's index or table.
+        caller.frame.instance().catalog.refresh().await?;
+    }
     if let Some(condition) = result.condition(statement) {
         let matches = caller.runner().filter(&result.columns, &result.rows, &condition, request).await?;
         result.rows = matches.into_iter().map(|index| std::mem::take(&mut result.rows[index])).collect();

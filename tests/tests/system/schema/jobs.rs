@@ -89,7 +89,8 @@ async fn rebuild_and_backfill_fail_over() -> Result<()> {
         }
         drop(second);
         let was_interrupted = copying.await?.is_err();
-        let _ = adding.await?;
+        let added = adding.await?;
+        ensure!(!matches!(added, Err(mysql_async::Error::Server(_))), "ADD INDEX was refused: {added:?}");
         let start = Instant::now();
         loop {
             let left = jobs(&mut conn, "STATE <> 'synced'").await?;
@@ -114,6 +115,42 @@ async fn rebuild_and_backfill_fail_over() -> Result<()> {
         }
         ensure!(round < 8, "the copy is too fast to interrupt");
     }
+    db.stop()
+}
+
+/// A client that did not submit a job, or has lost the connection that did, learns of its end from the list.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn job_that_is_listed_as_done_has_taken_effect() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut watcher = db.connect("").await?;
+    watcher.query_drop("CREATE DATABASE s").await?;
+    let second = SqlServer::start(&db)?;
+    for round in 0..20 {
+        let table = format!("t{round}");
+        watcher
+            .query_drop(format!("CREATE TABLE s.{table} (k INT); INSERT INTO s.{table} VALUES (1)"))
+            .await?;
+        let mut changer = rutile_tests::process::connect(second.port, "").await?;
+        let alter = format!("ALTER TABLE s.{table} ADD INDEX k (k)");
+        let adding = tokio::spawn(async move { changer.query_drop(alter).await });
+        let done_jobs = if round % 2 == 0 {
+            format!("ADMIN SHOW DDL JOBS WHERE TABLE_NAME = '{table}' AND STATE = 'synced'")
+        } else {
+            format!("SHOW JOBS WHERE Subject = 's.{table}' AND Kind = 'schema change' AND State = 'done'")
+        };
+        // CREATE TABLE is a job too.
+        loop {
+            let has_returned = adding.is_finished();
+            let rows: Vec<mysql_async::Row> = watcher.query(&done_jobs).await?;
+            if rows.len() == 2 {
+                break;
+            }
+            ensure!(!has_returned, "{rows:?} after {:?}", adding.await);
+        }
+        watcher.query_drop(format!("SELECT k FROM s.{table} FORCE INDEX (k)")).await?;
+        adding.await??;
+    }
+    drop(second);
     db.stop()
 }
 
