@@ -4,6 +4,7 @@
 //! The context is shared (`Arc`) by all operators of the plan, so its mutable state uses atomics or locks:
 //! counters are in [`Effects`], warnings in the `EvalContext`, and writes in the transaction.
 
+mod batch_file;
 mod effects;
 mod local_file;
 mod memory_queue;
@@ -28,6 +29,7 @@ use rutile_types::field_type::LENGTH_UNSPECIFIED;
 use rutile_types::{Collation, Datum, FieldType, MysqlType};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::batch_file::{BatchFile, BatchReader};
 pub use self::effects::{Effects, RowCounts};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::memory_queue::MemoryQueue;

@@ -1,24 +1,19 @@
 //! Buffered rows of any size, like MySQL's internal temporary tables. Materialized CTEs and cursors keep their rows here.
 //!
-//! The first batches stay in memory. Each later one is appended to a spill file as its length and an Arrow IPC stream.
+//! The first batches stay in memory. All later batches are appended to a spill file.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::UInt32Array;
 use arrow::compute::take;
-use arrow::ipc::reader::StreamReader;
-use arrow::ipc::writer::StreamWriter;
 use arrow::record_batch::RecordBatch;
-use rutile_base::spill::SpillFile;
 use rutile_base::{MemoryTracker, Reservation};
+use rutile_error::Result;
 use rutile_operators::memory_pool::may_buffer;
 use rutile_types::array::from_arrays;
 
-use rutile_error::{Error, Result};
-
-/// Size of the length that precedes a batch in the file.
-const LENGTH_BYTES: usize = size_of::<u64>();
+use super::batch_file::{BatchFile, BatchReader};
 
 /// A sequence of batches that is written once, and may then be read any number of times.
 pub struct RowBuffer {
@@ -26,7 +21,7 @@ pub struct RowBuffer {
     resident: Vec<RecordBatch>,
     /// The charge for `resident`.
     reservation: Reservation,
-    file: Option<Arc<SpillFile>>,
+    file: BatchFile,
     rows: u64,
 }
 
@@ -35,7 +30,7 @@ impl RowBuffer {
     pub fn new(memory: &Arc<MemoryTracker>) -> RowBuffer {
         let reservation = memory.reserve();
         let memory = Arc::clone(memory);
-        RowBuffer { memory, resident: Vec::new(), reservation, file: None, rows: 0 }
+        RowBuffer { memory, resident: Vec::new(), reservation, file: BatchFile::default(), rows: 0 }
     }
 
     /// Appends a batch, unless it is empty.
@@ -48,11 +43,10 @@ impl RowBuffer {
         if rows == 0 {
             return Ok(());
         }
-        if self.file.is_none() && self.try_charge(batch.get_array_memory_size()) {
+        if self.file.is_empty() && self.try_charge(batch.get_array_memory_size()) {
             self.resident.push(batch);
         } else {
-            let file = self.file.take().map_or_else(|| SpillFile::create().map(Arc::new), Ok);
-            write_batch(self.file.insert(file.map_err(Error::spill)?), &batch)?;
+            self.file.append(&batch)?;
         }
         self.rows += rows;
         Ok(())
@@ -72,7 +66,7 @@ impl RowBuffer {
 
     /// Returns the batches in order. None of them is empty.
     pub fn batches(self: Arc<Self>) -> BufferedBatches {
-        BufferedBatches { buffer: self, position: 0, offset: 0 }
+        BufferedBatches { spilled: self.file.reader(), buffer: self, position: 0 }
     }
 
     /// Returns a cursor before the first row.
@@ -82,28 +76,14 @@ impl RowBuffer {
     }
 }
 
-fn write_batch(file: &SpillFile, batch: &RecordBatch) -> Result<()> {
-    let mut writer = StreamWriter::try_new(vec![0_u8; LENGTH_BYTES], &batch.schema())?;
-    writer.write(batch)?;
-    let mut frame = writer.into_inner()?;
-    let length = frame.len() as u64;
-    frame[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
-    file.append(&frame).map(drop).map_err(Error::spill)
-}
-
-/// Returns the batch at `offset`, and the offset of the next.
-fn read_batch(file: &Arc<SpillFile>, offset: u64) -> Result<(RecordBatch, u64)> {
-    let mut length = [0; LENGTH_BYTES];
-    file.read_exact_at(&mut length, offset).map_err(Error::spill)?;
-    let mut reader = StreamReader::try_new(file.reader(offset + LENGTH_BYTES as u64), None)?;
-    let batch = reader.next().ok_or_else(|| Error::internal("a spilled batch is missing"))??;
-    // The arrays share one allocation, for which each of them would be charged, so they are copied.
+/// Copies the arrays of a spilled batch. They share one allocation, for which each of them would be charged.
+fn with_own_buffers(batch: RecordBatch) -> Result<RecordBatch> {
     let all = UInt32Array::from_iter_values(0..batch.num_rows() as u32);
     let mut columns = Vec::with_capacity(batch.num_columns());
     for column in batch.columns() {
         columns.push(take(column, &all, None)?);
     }
-    Ok((from_arrays(&batch.schema(), columns, batch.num_rows())?, offset + u64::from_le_bytes(length)))
+    from_arrays(&batch.schema(), columns, batch.num_rows())
 }
 
 /// An iterator over the batches of a [`RowBuffer`].
@@ -111,8 +91,7 @@ pub struct BufferedBatches {
     buffer: Arc<RowBuffer>,
     /// The position of the next batch in memory.
     position: usize,
-    /// The offset of the next batch in the file.
-    offset: u64,
+    spilled: BatchReader,
 }
 
 impl Iterator for BufferedBatches {
@@ -123,12 +102,7 @@ impl Iterator for BufferedBatches {
             self.position += 1;
             return Some(Ok(batch.clone()));
         }
-        let file = self.buffer.file.as_ref().filter(|file| self.offset < file.len())?;
-        let read = read_batch(file, self.offset);
-        Some(read.map(|(batch, next)| {
-            self.offset = next;
-            batch
-        }))
+        Some(self.spilled.next()?.and_then(with_own_buffers))
     }
 }
 
@@ -151,7 +125,7 @@ impl RowCursor {
         if self.current.as_ref().is_none_or(|batch| self.next_row == batch.num_rows()) {
             self.current = self.batches.next().transpose()?;
             self.next_row = 0;
-            let loaded = self.current.as_ref().filter(|_| self.batches.offset > 0);
+            let loaded = self.current.as_ref().filter(|_| self.batches.spilled.has_started());
             self.reservation.force_resize(loaded.map_or(0, RecordBatch::get_array_memory_size));
         }
         let Some(batch) = &self.current else { return Ok(None) };

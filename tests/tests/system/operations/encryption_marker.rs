@@ -31,7 +31,7 @@ const TEMPORARY_FILES: [&str; 8] = [
     "binlog-src-service-rows",
     "executor-src-bulk-sort",
     "executor-src-context-local_file",
-    "executor-src-context-row_buffer",
+    "executor-src-context-batch_file",
     "operators-src-spill",
 ];
 /// A part of the path of each other kind of file, with the tag that it holds without encryption.

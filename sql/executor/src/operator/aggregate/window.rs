@@ -10,20 +10,17 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::{concat, take};
 use arrow::record_batch::RecordBatch;
-use datafusion_execution::spill_file::SpillFile;
-use datafusion_physical_plan::SpillManager;
-use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
 use futures::StreamExt;
 use rutile_base::Reservation;
 use rutile_error::{Error, Result};
 use rutile_expr::{EvalContext, Expr, registry};
-use rutile_operators::error::from_datafusion;
 use rutile_operators::window::{self, Lookahead, PartitionProgress, WindowFunction, WindowRows};
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::PhysicalWindow;
 use rutile_types::array;
 use rutile_types::batch_size::string_bytes;
 
+use crate::context::{BatchFile, BatchReader};
 use crate::operator;
 use crate::operator::{ExecContext, RowStream};
 
@@ -35,7 +32,7 @@ pub(crate) fn open(node: &PhysicalWindow, schema: &SchemaRef, ctx: &ExecContext)
     let state = (Some(input), WindowState::new(node, schema, ctx)?);
     let rows = futures::stream::try_unfold(state, |(mut input, mut partitions)| async move {
         loop {
-            if let Some(batch) = partitions.next_output().await? {
+            if let Some(batch) = partitions.next_output()? {
                 return Ok(Some((batch, (input, partitions))));
             }
             let Some(rows) = &mut input else { return Ok(None) };
@@ -64,20 +61,17 @@ struct WindowState {
     exprs: Vec<Expr>,
     partition_keys: usize,
     order_keys: usize,
-    /// Returns the functions' lookahead. `group_keys` is the number of leading keys that delimit the rows
-    /// that must be evaluated together.
+    /// The longest lookahead of the functions.
     lookahead: Lookahead,
+    /// The number of leading keys that delimit the rows that must be evaluated together.
     group_keys: usize,
     functions: Vec<WindowFunction>,
     schema: SchemaRef,
     eval: Arc<EvalContext>,
     /// The buffered rows of partitions that may be incomplete.
     pending: Vec<BufferedRows>,
-    /// Created when the first rows are spilled.
-    spill_manager: Option<SpillManager>,
-    input_schema: arrow::datatypes::SchemaRef,
-    /// The spill files of the pending rows, in order.
-    spill_files: Vec<Arc<dyn SpillFile>>,
+    /// The pending rows that have been spilled, in order.
+    spilled: BatchFile,
     output: WindowOutput,
     /// The partition keys of the last evaluated row, and how much of that partition has been evaluated.
     last: Option<(Vec<ArrayRef>, PartitionProgress)>,
@@ -88,7 +82,7 @@ struct WindowState {
 #[derive(Default)]
 struct WindowOutput {
     parts: std::vec::IntoIter<BufferedRows>,
-    spilled: Option<RowStream>,
+    spilled: BatchReader,
     results: Vec<ArrayRef>,
     /// Number of rows already returned.
     returned: usize,
@@ -123,9 +117,7 @@ impl WindowState {
             schema: Arc::clone(schema),
             eval: Arc::clone(&ctx.eval),
             pending: Vec::new(),
-            spill_manager: None,
-            input_schema: node.input.schema.arrow(),
-            spill_files: Vec::new(),
+            spilled: BatchFile::default(),
             output: WindowOutput::default(),
             last: None,
             reservation: ctx.eval.memory.reserve(),
@@ -177,15 +169,9 @@ impl WindowState {
         self.pending.push(part);
         let rows: usize = self.pending.iter().map(BufferedRows::row_bytes).sum();
         if rows > self.eval.memory.share_bytes() / 4 {
-            let rows: Vec<RecordBatch> =
-                self.pending.iter_mut().filter_map(|part| part.rows.take()).collect();
-            let manager = self.spill_manager.get_or_insert_with(|| {
-                let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
-                let runtime = rutile_operators::adapter::task_context(&self.eval.memory).runtime_env();
-                SpillManager::new(runtime, metrics, Arc::clone(&self.input_schema))
-            });
-            let file = manager.spill_record_batch_and_finish(&rows, "rows of a window");
-            self.spill_files.extend(file.map_err(from_datafusion)?);
+            for rows in self.pending.iter_mut().filter_map(|part| part.rows.take()) {
+                self.spilled.append(&rows)?;
+            }
         }
         Ok(self.reservation.resize(self.pending.iter().map(|part| part.bytes(&self.exprs)).sum())?)
     }
@@ -227,16 +213,9 @@ impl WindowState {
             results.push(result);
             values = rest;
         }
-        let files = std::mem::take(&mut self.spill_files).into_iter();
-        let files = files
-            .filter_map(|file| Some(self.spill_manager.as_ref()?.read_spill_as_stream(file, None)))
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(from_datafusion)?;
-        let spilled = futures::stream::iter(files).flatten().map(|batch| batch.map_err(from_datafusion));
-        let spilled = Some(spilled.boxed());
         self.output = WindowOutput {
             parts: parts.into_iter(),
-            spilled,
+            spilled: std::mem::take(&mut self.spilled).reader(),
             results,
             returned: 0,
             _reservation: Some(reservation),
@@ -245,18 +224,18 @@ impl WindowState {
     }
 
     /// Returns the next evaluated rows, with the function results appended.
-    async fn next_output(&mut self) -> Result<Option<RecordBatch>> {
+    fn next_output(&mut self) -> Result<Option<RecordBatch>> {
         let Some(BufferedRows { count, rows, .. }) = self.output.parts.next() else {
             self.output = WindowOutput::default();
             return Ok(None);
         };
-        let rows = match (rows, &mut self.output.spilled) {
-            (Some(rows), _) => rows,
-            (None, Some(spilled)) => {
-                let rows = spilled.next().await;
-                rows.ok_or_else(|| Error::internal("spilled window rows ended early"))??
-            }
-            (None, None) => return Err(Error::internal("window rows are neither in memory nor spilled")),
+        let rows = match rows {
+            Some(rows) => rows,
+            None => self
+                .output
+                .spilled
+                .next()
+                .ok_or_else(|| Error::internal("spilled window rows ended early"))??,
         };
         let before = self.output.returned as u32;
         self.output.returned += count;

@@ -11,9 +11,6 @@ use arrow::compute::{BatchCoalescer, take_record_batch};
 use arrow::datatypes::SchemaRef;
 use datafusion_common::hash_utils::{RandomState, create_hashes};
 use datafusion_common::utils::memory::RecordBatchMemoryCounter;
-use datafusion_physical_plan::metrics::{ExecutionPlanMetricsSet, SpillMetrics};
-use datafusion_physical_plan::spill::SpillManager;
-use datafusion_physical_plan::spill::spill_pool::{self, SpillPoolSink};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use rutile_error::Result;
 use rutile_expr::Expr;
@@ -25,7 +22,8 @@ use rutile_types::batch_size::{BATCH_ROWS_MAX, string_bytes};
 
 use super::hash_index::INDEX_BYTES_PER_ROW;
 use super::{hash_join_in_memory, replay};
-use crate::operator::{ExecContext, RowStream};
+use crate::context::BatchFile;
+use crate::operator::{ExecContext, RowStream, cooperative};
 
 /// The build side spills when its rows or their hash index exceed the remaining memory divided by this.
 const MEMORY_DIVISOR: usize = 3;
@@ -33,8 +31,6 @@ const MEMORY_DIVISOR: usize = 3;
 const PARTITIONS: usize = 32;
 /// Size of the strings at which the buffered rows of a partition are written, however few they are.
 const BUFFER_BYTES_MAX: usize = 256 << 10;
-/// Maximum size of a spill file. Each file is deleted once it has been read.
-const FILE_BYTES_MAX: usize = 64 << 20;
 /// Maximum depth of repartitioning. More levels would not help, as rows with the same key cannot be
 /// separated.
 const DEPTH_MAX: u64 = 2;
@@ -105,18 +101,13 @@ async fn split(
     depth: u64,
     ctx: &ExecContext,
 ) -> Result<Vec<RowStream>> {
-    let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
-    let manager = Arc::new(SpillManager::new(ctx.task().runtime_env(), metrics, Arc::clone(&schema)));
     let mut parts = Vec::with_capacity(PARTITIONS);
-    let mut readers = Vec::with_capacity(PARTITIONS);
     for _ in 0..PARTITIONS {
-        let (file, reader) = spill_pool::spsc_channel(FILE_BYTES_MAX, Arc::clone(&manager));
         parts.push(SpillPartition {
-            file,
+            file: BatchFile::default(),
             rows: BatchCoalescer::new(Arc::clone(&schema), BATCH_ROWS_MAX / 8),
             bytes: 0,
         });
-        readers.push(reader.map(|batch| batch.map_err(from_datafusion)).boxed());
     }
     let state = RandomState::with_seed(depth + 1);
     while let Some(batch) = rows.next().await {
@@ -139,16 +130,19 @@ async fn split(
             part.write()?;
         }
     }
+    let mut readers = Vec::with_capacity(PARTITIONS);
     for mut part in parts {
         part.rows.finish_buffered_batch()?;
         part.write()?;
+        let batches = futures::stream::iter(part.file.reader()).boxed();
+        readers.push(cooperative::with_yielding(batches, ctx));
     }
     Ok(readers)
 }
 
 /// One partition's spill file and the rows buffered for it.
 struct SpillPartition {
-    file: SpillPoolSink,
+    file: BatchFile,
     rows: BatchCoalescer,
     /// An upper bound on the size of the buffered strings.
     bytes: usize,
@@ -157,7 +151,7 @@ struct SpillPartition {
 impl SpillPartition {
     fn write(&mut self) -> Result<()> {
         while let Some(batch) = self.rows.next_completed_batch() {
-            self.file.push_batch(&batch).map_err(from_datafusion)?;
+            self.file.append(&batch)?;
         }
         Ok(())
     }
