@@ -56,7 +56,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "sql/server",
-        "auth backup base binlog catalog client cluster ddl engine error executor expr health monitor net \
+        "auth backup base binlog catalog client cluster engine error executor expr health monitor net \
          parser planner proto statistics types",
     ),
     (
@@ -71,6 +71,9 @@ const LAYERS: &[(&str, &str)] = &[
          kv-raftstore kv-server kv-txn migrate net parser pd proto schema server transfer",
     ),
 ];
+
+/// The members of the workspace that are not part of the product, and may depend on any crate.
+const TEST_CRATES: [&str; 5] = ["kv/sim", "sqllogictest", "tests", "tests/linear", "workspace-hack"];
 
 /// Maps each top-level module of a crate to the top-level modules that it refers to.
 type ImportGraph = BTreeMap<String, BTreeSet<String>>;
@@ -91,7 +94,8 @@ fn manifest_keys(dir: &str, table: &str) -> Vec<String> {
     let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("manifest");
     let lines = manifest.lines().skip_while(|line| *line != format!("[{table}]")).skip(1);
     let entries = lines.take_while(|line| !line.starts_with('[')).filter(|line| !line.starts_with('#'));
-    entries.filter_map(|line| Some(line.split_once(" = ")?.0.to_owned())).collect()
+    let keys = entries.filter_map(|line| Some(line.split_once(" = ")?.0));
+    keys.map(|key| key.trim_end_matches(".workspace").to_owned()).collect()
 }
 
 /// Returns the name of the package in a directory.
@@ -185,6 +189,15 @@ fn top_level_modules_have_no_import_cycles() {
         LAYERS.iter().map(|(dir, _)| (dir, cycles(import_graph(&root().join(dir).join("src")))));
     let cycles_by_crate: Vec<_> = cycles_by_crate.filter(|(_, cycles)| !cycles.is_empty()).collect();
     assert!(cycles_by_crate.is_empty(), "import cycles: {cycles_by_crate:?}");
+}
+
+#[test]
+fn every_crate_has_a_layer() {
+    let manifest = fs::read_to_string(root().join("Cargo.toml")).expect("manifest");
+    let lines = manifest.lines().skip_while(|line| *line != "members = [").take_while(|line| *line != "]");
+    let members: BTreeSet<&str> = lines.filter_map(|line| line.split('"').nth(1)).collect();
+    let listed: BTreeSet<&str> = LAYERS.iter().map(|(dir, _)| *dir).chain(TEST_CRATES).collect();
+    assert_eq!(members, listed);
 }
 
 #[test]
