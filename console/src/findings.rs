@@ -310,7 +310,8 @@ mod tests {
             -900,
         ));
         let mut store = Store::default();
-        (store.status.available_bytes, store.status.capacity_bytes) = (10, 100);
+        store.status.available_bytes = 10;
+        store.status.capacity_bytes = 100;
         survey.topology.stores.push(store);
         let topics: Vec<_> = check(&survey).into_iter().map(|finding| finding.topic).collect();
         assert_eq!(topics, ["certificates", "versions", "disks", "clocks", "limits"]);

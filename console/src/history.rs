@@ -70,7 +70,8 @@ pub struct HistorySample {
 
 impl HistorySample {
     fn add(&mut self, other: &HistorySample) {
-        (self.from_s, self.until_s) = (self.from_s.min(other.from_s), self.until_s.max(other.until_s));
+        self.from_s = self.from_s.min(other.from_s);
+        self.until_s = self.until_s.max(other.until_s);
         self.all += other.all;
         other.times.iter().for_each(|(bucket, count)| *self.times.entry(*bucket).or_default() += count);
         other.statements.iter().for_each(|(id, cost)| *self.statements.entry(*id).or_default() += *cost);

@@ -37,7 +37,8 @@ pub fn condense(mut spots: Vec<Spot>) -> Vec<Spot> {
                 if rand::random_range(0..=next.accesses() + spot.accesses()) < next.accesses() {
                     std::mem::swap(&mut next.0, &mut spot.0);
                 }
-                (spot.1, spot.2) = (spot.1 + next.1, spot.2 + next.2);
+                spot.1 += next.1;
+                spot.2 += next.2;
             }
             merges
         });

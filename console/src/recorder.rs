@@ -86,7 +86,8 @@ impl Recorder {
         let until_s = if is_stopping { now_ms().div_ceil(1000) } else { now_ms() / 1000 / TICK_S * TICK_S };
         if until_s < self.until_s {
             // The cluster time has been set back.
-            (self.until_s, self.swept_s) = (until_s, until_s);
+            self.until_s = until_s;
+            self.swept_s = until_s;
             return Ok(());
         }
         let mut sample = HistorySample {

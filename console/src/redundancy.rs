@@ -361,7 +361,8 @@ mod tests {
 
         fn add_store(&mut self, id: u64, host: u64) {
             let mut store = Store::default();
-            (store.store.id, store.store.address) = (StoreId(id), format!("n{host}:2"));
+            store.store.id = StoreId(id);
+            store.store.address = format!("n{host}:2");
             self.survey.topology.stores.push(store);
         }
 

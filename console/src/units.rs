@@ -5,7 +5,8 @@
 fn scaled(mut value: f64, step: f64, units: &[&str]) -> String {
     let mut unit_index = 0;
     while value >= step && unit_index + 1 < units.len() {
-        (value, unit_index) = (value / step, unit_index + 1);
+        value /= step;
+        unit_index += 1;
     }
     let digits = if value >= 100.0 {
         1.0

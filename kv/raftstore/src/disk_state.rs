@@ -269,7 +269,8 @@ impl DiskState {
         *since_slow += elapsed;
         match total.checked_div(count) {
             Some(average) if average >= SLOW_SYNC => {
-                (*slow_for, *since_slow) = (*slow_for + total.max(elapsed), Duration::ZERO)
+                *slow_for += total.max(elapsed);
+                *since_slow = Duration::ZERO;
             }
             Some(_) => *slow_for = Duration::ZERO,
             None if *since_slow >= RECOVERED_AFTER => *slow_for = Duration::ZERO,

@@ -485,7 +485,8 @@ impl ReplicatedStore {
         let hard_state = HardState { term: log.hard_state().term + 1, ..HardState::default() };
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (log.last_entry_index() + 1, hard_state.term);
+        metadata.index = log.last_entry_index() + 1;
+        metadata.term = hard_state.term;
         metadata.mut_conf_state().voters = vec![raft_id];
         // The installation comes last, because a recovery that finds it done does nothing.
         log.unmark_outdated()?;

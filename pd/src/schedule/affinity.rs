@@ -201,7 +201,8 @@ impl Affinity {
             }
             node.ready_at_ms = now_ms;
         }
-        (node.report, node.reported_at_ms) = (report, now_ms);
+        node.report = report;
+        node.reported_at_ms = now_ms;
     }
 
     fn is_ready_for(&self, store: StoreId, duration_ms: u64, now_ms: u64) -> bool {
@@ -626,7 +627,8 @@ mod tests {
             assert_eq!(cluster.load(8, [0, 0, 0]).0, 3, "the disk may recover");
         }
         assert_eq!(cluster.load(3, [0, 0, 0]).0, 1);
-        (cluster.candidates[2].has_good_disk, cluster.candidates[2].is_caught_up) = (true, false);
+        cluster.candidates[2].has_good_disk = true;
+        cluster.candidates[2].is_caught_up = false;
         assert_eq!(cluster.load(20, [0, 0, 0]).0, 1, "it lags");
     }
 

@@ -250,7 +250,8 @@ pub(super) async fn join_or_create(
         match decision {
             Decision::Join(leader) => match request_admission(&leader, &request).await {
                 Ok(Admission::Accepted { cluster_id, id, .. }) => {
-                    (members.joined_cluster_id, members.successor_id) = (cluster_id, id);
+                    members.joined_cluster_id = cluster_id;
+                    members.successor_id = id;
                     break;
                 }
                 Ok(Admission::Refused(reason)) => return Err(Error::Rejected(reason)),

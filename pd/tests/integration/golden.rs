@@ -166,7 +166,8 @@ impl Case {
                 other => panic!("region [{other}]"),
             }
         }
-        (region.flow.read_bytes_per_s, region.flow.written_bytes_per_s) = (load.reads, load.writes);
+        region.flow.read_bytes_per_s = load.reads;
+        region.flow.written_bytes_per_s = load.writes;
         region.heat.reported_ms = reported_ms.unwrap_or(0);
         if load.leader_load() > 0 {
             let last_loads = [earlier.unwrap_or(load.leader_load()), load.leader_load()];

@@ -383,8 +383,10 @@ async fn spawn_fake_store(pd: &TestPd) -> tokio::task::JoinHandle<()> {
             remaining.region_epoch.as_mut().unwrap().version += split.keys.len() as u64;
             for (id, key) in ids.iter().zip(&split.keys) {
                 let mut new_region = remaining.clone();
-                (new_region.id, new_region.peers[0].id) = (id.new_region_id, id.new_peer_ids[0]);
-                (new_region.end_key, remaining.start_key) = (key.clone(), key.clone());
+                new_region.id = id.new_region_id;
+                new_region.peers[0].id = id.new_peer_ids[0];
+                new_region.end_key = key.clone();
+                remaining.start_key = key.clone();
                 regions.push(new_region);
             }
             regions.push(remaining.clone());

@@ -66,7 +66,8 @@ async fn take_timestamps(service: Arc<PdService>, is_done: Arc<AtomicBool>) -> D
         tokio::time::sleep(Duration::from_millis(1)).await;
         let timestamp = service.timestamps(1).await.unwrap();
         assert!(timestamp > last);
-        (last, longest) = (timestamp, longest.max(start.elapsed()));
+        last = timestamp;
+        longest = longest.max(start.elapsed());
     }
     longest
 }

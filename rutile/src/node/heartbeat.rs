@@ -86,7 +86,9 @@ impl HeartbeatSender {
                     *count >= last_counts.get(id).copied().unwrap_or(0) + BUSY_STATEMENTS_MIN
                 })
                 .count();
-            (last_total, last_counts, counted_at) = (total, counts, Instant::now());
+            last_total = total;
+            last_counts = counts;
+            counted_at = Instant::now();
             match self.send(statement_rate, busy_connections as u64).await {
                 Ok(Ok(())) => {}
                 Ok(Err(removed)) => return removed,

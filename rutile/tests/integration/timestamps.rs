@@ -40,7 +40,8 @@ async fn timestamps_per_second() {
                     while Instant::now() < until {
                         let next = client.timestamp().await.unwrap();
                         assert!(next > last);
-                        (count, last) = (count + 1, next);
+                        count += 1;
+                        last = next;
                     }
                     count
                 }
@@ -66,7 +67,8 @@ async fn timestamps_per_second() {
                         let response = responses.message().await.unwrap().unwrap();
                         let next = Timestamp::from(&response.timestamp.unwrap());
                         assert!(next.0 >= last.0 + u64::from(size) && response.count == size);
-                        (count, last) = (count + 1, next);
+                        count += 1;
+                        last = next;
                     }
                     count
                 }

@@ -96,8 +96,9 @@ impl BackupProgress {
         let reporting = async {
             let mut ended = ended;
             loop {
-                (task.done, task.total, task.end) =
-                    (self.done.load(Relaxed), self.total.load(Relaxed), ended.borrow_and_update().clone());
+                task.done = self.done.load(Relaxed);
+                task.total = self.total.load(Relaxed);
+                task.end = ended.borrow_and_update().clone();
                 let report = task.progress();
                 let left =
                     report.seconds_left.map(|seconds| format!(", {seconds} s left")).unwrap_or_default();

@@ -265,7 +265,9 @@ async fn replicate(
     applier.fence.resign(client).await?;
     {
         let mut report = applier.report.lock();
-        (report.source, report.lag_s, report.error) = (None, None, Some(message.clone()));
+        report.source = None;
+        report.lag_s = None;
+        report.error = Some(message.clone());
     }
     applier.publish(&mut stored).await?;
     if !is_final {
@@ -323,7 +325,8 @@ async fn read_report(snapshot: &Snapshot, job: &ReplicaJob) -> Result<ReplicaRep
         report.error = None;
     }
     if !is_current || clock::now_ms() > updated_ms + REPORT_AGE_MS_MAX {
-        (report.source, report.lag_s) = (None, None);
+        report.source = None;
+        report.lag_s = None;
     }
     Ok(report)
 }

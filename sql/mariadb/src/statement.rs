@@ -96,7 +96,8 @@ fn translate_utf8(statement: &[u8], context: Context<'_>) -> Result<Translation,
         translation.statements.extend(sql.after.into_iter().map(String::into_bytes));
     }
     if head.noun == "table" {
-        (translation.indexes, translation.references) = (sql.indexes, sql.references);
+        translation.indexes = sql.indexes;
+        translation.references = sql.references;
     }
     Ok(translation)
 }

@@ -285,7 +285,8 @@ impl SlowLogWriter {
             };
             match command {
                 WriterCommand::Reopen(reply) => {
-                    (self.file, self.failed_at) = (None, None);
+                    self.file = None;
+                    self.failed_at = None;
                     let _ = reply.send(self.file(&settings).map(drop));
                 }
                 WriterCommand::Write(entry) => {
@@ -306,7 +307,8 @@ impl SlowLogWriter {
 
     fn file(&mut self, settings: &SlowLogSettings) -> io::Result<&mut File> {
         if self.path != settings.path {
-            (self.file, self.failed_at) = (None, None);
+            self.file = None;
+            self.failed_at = None;
             self.path.clone_from(&settings.path);
         }
         match &mut self.file {

@@ -147,11 +147,13 @@ impl Generator {
         let mut statements = Vec::new();
         for _ in 0..self.rng.random_range(6..=18_usize) {
             let session = self.rng.random_range(0..sessions.len());
-            (self.session, self.locks_gaps) = (session, sessions[session].locks_gaps());
+            self.session = session;
+            self.locks_gaps = sessions[session].locks_gaps();
             if is_open[session] && self.chance(18) {
                 let sql = self.pick(&["COMMIT", "COMMIT", "ROLLBACK"]);
                 statements.push(Statement::new(session, Kind::End, sql));
-                (is_open[session], has_savepoint[session]) = (false, false);
+                is_open[session] = false;
+                has_savepoint[session] = false;
                 continue;
             }
             if !is_open[session] && uses_begin[session] {

@@ -133,7 +133,8 @@ impl Script {
             }
             "undo" => {
                 let statement = self.last_statement()?;
-                (statement.undo, statement.last_line) = (Some(rest), last_line);
+                statement.undo = Some(rest);
+                statement.last_line = last_line;
             }
             "accept" => {
                 let (actual, recorded) = rest.split_once(" for ").context("`for` is missing")?;

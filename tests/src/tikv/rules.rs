@@ -66,7 +66,8 @@ pub(super) fn apply(cmd: &mut Cmd, region: Option<&metapb::Region>) -> Result<Op
         Cmd::BatchGet(get) => {
             check_has_timestamp(get.version, &get.keys)?;
             ignore_report_locks(&mut get.context);
-            (get.max_bytes, get.follows_entries) = (0, false);
+            get.max_bytes = 0;
+            get.follows_entries = false;
         }
         Cmd::Scan(scan) => {
             ensure!(scan.changed_since == 0, "a scan for changes");

@@ -263,7 +263,8 @@ impl DumpRunner {
             while load.lines.len() < CHUNK_BYTES {
                 parsed = row(&mut tokens, &load.encodings, &mut load.lines);
                 let (ParsedRow::Row(end) | ParsedRow::LastRow(end)) = parsed else { break };
-                (consumed, load.rows) = (end, load.rows + 1);
+                consumed = end;
+                load.rows += 1;
                 if parsed == ParsedRow::LastRow(end) {
                     break;
                 }

@@ -215,7 +215,8 @@ impl SqlReader {
             let mut consumed = 0;
             let mut is_done = false;
             while !is_done && let Some((token, end)) = tokens.next_complete() {
-                (consumed, is_done) = (end, token.kind == Tok::Semicolon || end == self.rest().len());
+                consumed = end;
+                is_done = token.kind == Tok::Semicolon || end == self.rest().len();
             }
             self.advance(consumed);
             if is_done {

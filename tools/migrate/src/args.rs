@@ -61,7 +61,8 @@ impl SourceArgs {
             })?;
             let mut hosts = vec![options.ip_or_hostname().to_owned()];
             hosts.extend(self.failover.iter().cloned());
-            (settings.hosts, settings.port) = (hosts.join(","), options.tcp_port());
+            settings.hosts = hosts.join(",");
+            settings.port = options.tcp_port();
             settings.user = options.user().unwrap_or("root").to_owned();
             let databases = options.db_name().unwrap_or_default().split(',').filter(|name| !name.is_empty());
             settings.databases = databases.map(str::to_owned).collect();

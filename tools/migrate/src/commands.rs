@@ -323,7 +323,8 @@ async fn drain(control: &JobControl) -> Result<()> {
             None => !status.is_running() || status.error().is_some(),
         };
         if status.position != position {
-            (position, moved_at) = (status.position, Instant::now());
+            position = status.position;
+            moved_at = Instant::now();
         }
         // A source that answers can still have a transaction that takes long to apply.
         if is_drained || (status.report.source.is_none() && moved_at.elapsed() > DRAIN_STALL_MAX) {

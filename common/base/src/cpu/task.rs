@@ -128,7 +128,9 @@ impl Task {
     fn reset(&self, state: &mut State, is_running: bool) {
         self.is_demoted.store(false, Ordering::Relaxed);
         self.is_urgent.store(false, Ordering::Relaxed);
-        (state.is_running, state.cpu, state.store_cpu) = (is_running, Duration::ZERO, Duration::ZERO);
+        state.is_running = is_running;
+        state.cpu = Duration::ZERO;
+        state.store_cpu = Duration::ZERO;
         if state.ticket.take().is_some() {
             self.parked.wake_all();
         }

@@ -100,10 +100,13 @@ impl Batch {
     pub fn apply(&self, head: &mut Head, epoch: Fence) -> Result<()> {
         head.check_epoch(epoch)?;
         if let Some(Publication { checkpoint, end, last, first, current }) = self.publication {
-            (head.current, head.last, head.end) = (Some(current), last, end);
+            head.current = Some(current);
+            head.last = last;
+            head.end = end;
             head.first = head.first.or(Some(first));
             head.checkpoint = head.checkpoint.max(checkpoint.0);
-            (head.is_restarting, head.is_forked) = (false, false);
+            head.is_restarting = false;
+            head.is_forked = false;
         }
         Ok(())
     }

@@ -113,7 +113,8 @@ impl Binlog {
         let digest = Sha256::digest(catalog.client().cluster_id().get().to_be_bytes());
         let mut uuid: [u8; 16] = std::array::from_fn(|index| digest[index]);
         // The version and variant bits of a random UUID.
-        (uuid[6], uuid[8]) = ((uuid[6] & 0x0F) | 0x40, (uuid[8] & 0x3F) | 0x80);
+        uuid[6] = (uuid[6] & 0x0F) | 0x40;
+        uuid[8] = (uuid[8] & 0x3F) | 0x80;
         Arc::new(Binlog { catalog, uuid, head: watch::Sender::default(), settings: RwLock::default() })
     }
 
@@ -429,7 +430,8 @@ impl Binlog {
     /// Marks the log as off, which deposes the sequencer, and releases its GC safe point.
     async fn stop(&self) -> Result<()> {
         let stop = |head: &mut Head| {
-            (head.enabled, head.incident) = (false, None);
+            head.enabled = false;
+            head.incident = None;
             head.epoch += 1;
             Ok(())
         };

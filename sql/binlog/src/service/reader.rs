@@ -275,7 +275,9 @@ impl Cursor {
             self.is_skipping = self.excluded.iter().any(|interval| interval.contains(&number));
         } else if event.kind() == kind::ROTATE {
             let number = next_file_number(event).unwrap_or(self.file_number + 1);
-            (self.file_number, self.file_start, self.is_skipping) = (number, self.address, false);
+            self.file_number = number;
+            self.file_start = self.address;
+            self.is_skipping = false;
         }
         Some(self.buffer.split_to(length).freeze())
     }
@@ -323,8 +325,9 @@ mod tests {
 
     fn event(kind: u8, gtid: u8) -> [u8; EVENT_BYTES] {
         let mut event = [0; EVENT_BYTES];
-        (event[TYPE_OFFSET], event[LENGTH_OFFSET], event[GTID_NUMBER_OFFSET]) =
-            (kind, EVENT_BYTES as u8, gtid);
+        event[TYPE_OFFSET] = kind;
+        event[LENGTH_OFFSET] = EVENT_BYTES as u8;
+        event[GTID_NUMBER_OFFSET] = gtid;
         event
     }
 

@@ -231,7 +231,9 @@ impl Head {
     /// Skips the transactions up to `ts`, and deposes the sequencer.
     pub fn restart_at(&mut self, ts: Timestamp) {
         self.checkpoint = self.checkpoint.max(ts.0);
-        (self.since, self.is_restarting, self.incident) = (self.checkpoint, true, None);
+        self.since = self.checkpoint;
+        self.is_restarting = true;
+        self.incident = None;
         self.epoch += 1;
     }
 
@@ -239,7 +241,9 @@ impl Head {
     pub fn enter_timeline(&mut self, cluster_id: u64, ts: Timestamp) {
         if self.cluster_id != cluster_id {
             self.restart_at(ts);
-            (self.cluster_id, self.timeline_start, self.is_forked) = (cluster_id, Some(self.end), true);
+            self.cluster_id = cluster_id;
+            self.timeline_start = Some(self.end);
+            self.is_forked = true;
             self.last = Mark::default();
         }
     }
@@ -247,9 +251,12 @@ impl Head {
     /// Removes all files and GTIDs.
     pub fn reset(&mut self, first_number: u32, ts: Timestamp) {
         self.restart_at(ts);
-        (self.first, self.current, self.last, self.first_number) =
-            (None, None, Mark::default(), first_number);
-        (self.timeline_start, self.is_forked) = (None, false);
+        self.first = None;
+        self.current = None;
+        self.last = Mark::default();
+        self.first_number = first_number;
+        self.timeline_start = None;
+        self.is_forked = false;
         // Skipping an address also invalidates the readers that are at the very end.
         self.end += 1;
     }

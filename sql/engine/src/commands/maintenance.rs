@@ -264,7 +264,8 @@ async fn compare_entries(
     let add = |(count, sum): &mut (u64, u64), key: &[u8], value: &[u8]| {
         // Older releases did not always update the restore data of a multi-valued index, which nothing reads.
         let value = if index.kind.is_btree() { &[][..] } else { value };
-        (*count, *sum) = (*count + 1, sum.wrapping_add(hasher.hash_one((key, value))));
+        *count += 1;
+        *sum = sum.wrapping_add(hasher.hash_one((key, value)));
     };
     let mut expected = (0, 0);
     let mut stored = (0, 0);

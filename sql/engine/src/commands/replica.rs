@@ -63,9 +63,11 @@ pub(super) async fn execute(
             let mut exists = false;
             let mut was_running = false;
             change_job(catalog, |job, _, _| {
-                (exists, was_running) = (job.is_some(), false);
+                exists = job.is_some();
+                was_running = false;
                 if let Some(job) = job.as_mut().filter(|job| job.run().is_some()) {
-                    (job.state, was_running) = (ReplicaState::Stopped, true);
+                    job.state = ReplicaState::Stopped;
+                    was_running = true;
                 }
                 Ok(())
             })
@@ -171,7 +173,8 @@ fn change_source(
         start = purged.filter(|set| !set.is_empty()).map(parse_position).transpose()?;
     }
     if start.is_some() {
-        (settings.start, job.origin) = (start, revision);
+        settings.start = start;
+        job.origin = revision;
     }
     Ok(())
 }

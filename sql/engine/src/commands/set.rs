@@ -482,6 +482,7 @@ pub(crate) fn use_database(frame: &mut Frame, name: &str) -> Result<()> {
         ("collation_database", VariableValue::text(collation.name())),
     ]);
     let mut changes = frame.state.changes.lock();
-    (changes.database, changes.has_changed) = (Some(name.to_owned()), true);
+    changes.database = Some(name.to_owned());
+    changes.has_changed = true;
     Ok(())
 }

@@ -221,7 +221,8 @@ pub(crate) async fn unlock_instance(caller: &mut Caller<'_>) {
 /// Runs `UNLOCK TABLES`. It returns when the statements that waited on any server have had their turn.
 pub(crate) async fn unlock_tables(caller: &mut Caller<'_>) {
     if caller.txn.has_locked_tables() {
-        (caller.txn.locked_tables, caller.txn.global_read_lock) = (None, None);
+        caller.txn.locked_tables = None;
+        caller.txn.global_read_lock = None;
         caller.frame.instance().catalog.sync().await;
     }
 }

@@ -34,7 +34,8 @@ pub(super) async fn begin(caller: &mut Caller<'_>, begin: &Begin, ctx: &Statemen
             open.pin(catalog, catalog.membership().lease(), &catalog.snapshot(), &caller.frame.locks);
             open.take_snapshot(&caller.frame.client).await?;
         }
-        (open.activity.read, open.activity.uses_storage) = (true, true);
+        open.activity.read = true;
+        open.activity.uses_storage = true;
         open.has_consistent_snapshot = true;
     }
     if settings.track_transaction == TrackTransaction::Characteristics {

@@ -170,7 +170,8 @@ impl AdmissionQueue {
         let mut state = self.state.lock();
         let is_idle = !self.has_waiters() && state.active < self.limit_min / 2;
         if is_idle {
-            (state.limit, state.step) = (self.limit_min, 1);
+            state.limit = self.limit_min;
+            state.step = 1;
         }
         is_idle
     }

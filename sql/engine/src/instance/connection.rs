@@ -165,7 +165,8 @@ impl ConnectionHandle {
         activity.command = command;
         activity.since = Instant::now();
         activity.statement = statement;
-        (activity.admission_wait, activity.runaway) = (Duration::ZERO, None);
+        activity.admission_wait = Duration::ZERO;
+        activity.runaway = None;
         self.stage.clear_changed();
         if activity.cancel.is_cancelled() {
             activity.cancel = self.ended.child_token();

@@ -206,7 +206,8 @@ mod tests {
     #[test]
     fn block_ends_after_the_lock_time() {
         let mut account = Account::new(AccountName::new("app", "%"));
-        (account.options.failed_logins, account.options.lock_days) = (2, 3);
+        account.options.failed_logins = 2;
+        account.options.lock_days = 3;
         account.options.reset_failed_logins(Some(0));
         assert!(check_blocked(&account, "localhost", 3 * DAY_MS - 1).is_err());
         assert!(check_blocked(&account, "localhost", 3 * DAY_MS).is_ok());

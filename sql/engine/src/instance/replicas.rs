@@ -33,7 +33,8 @@ pub struct ReplicaState {
 impl ReplicaState {
     /// Lists the connection in SHOW REPLICAS.
     pub fn register(&mut self, registration: ReplicaRegistration, uuid: String) {
-        (self.registration, self.uuid) = (Some(registration), uuid);
+        self.registration = Some(registration);
+        self.uuid = uuid;
     }
 
     /// Returns the error that ends a cancelled dump.
@@ -92,7 +93,9 @@ impl Instance {
         let request = EndDumps { server_id, uuid: uuid.clone(), before_ts: ts };
         {
             let mut replica = connection.replica.lock();
-            (replica.dump_server_id, replica.dump_ts, replica.uuid) = (Some(server_id), ts, uuid);
+            replica.dump_server_id = Some(server_id);
+            replica.dump_ts = ts;
+            replica.uuid = uuid;
         }
         self.end_dumps(&request);
         self.catalog.peers().call_others(request, cluster::TIMEOUT).await;
@@ -103,7 +106,8 @@ impl Instance {
         for connection in &self.connections {
             let mut replica = connection.replica.lock();
             if replica.is_dump_of(request.server_id, &request.uuid) && replica.dump_ts < request.before_ts {
-                (replica.is_replaced, replica.registration) = (true, None);
+                replica.is_replaced = true;
+                replica.registration = None;
                 drop(replica);
                 connection.kill_query();
             }

@@ -172,7 +172,8 @@ impl Instance {
         }
         member.has_memory_limit = group.memory_limit_bytes.is_some();
         member.memory = if member.has_memory_limit { state.memory.under(&memory) } else { memory };
-        (member.state, member.query_limit) = (Some(state), group.query_limit);
+        member.state = Some(state);
+        member.query_limit = group.query_limit;
         let version = if hint.is_none() { schema.version() } else { STALE_VERSION };
         connection.group_version.store(version, Ordering::Relaxed);
         true

@@ -74,7 +74,8 @@ impl Baseline {
 
     /// Makes the latest statistics the baseline.
     pub(crate) fn accept(&mut self) {
-        (self.status, self.basis) = (BaselineStatus::Accepted, self.latest.clone());
+        self.status = BaselineStatus::Accepted;
+        self.basis = self.latest.clone();
     }
 
     /// Records that the accepted plan took `elapsed` where the latest statistics give another plan. Returns whether

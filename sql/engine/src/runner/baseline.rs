@@ -136,7 +136,9 @@ impl Runner<'_> {
         ctx.cancel = CancellationToken::new();
         if let Some(eval) = Arc::get_mut(&mut ctx.eval) {
             // The run has no effects that the session can see.
-            (eval.warnings, eval.killed, eval.stage) = (Arc::default(), Arc::default(), Arc::default());
+            eval.warnings = Arc::default();
+            eval.killed = Arc::default();
+            eval.stage = Arc::default();
         }
         let txn_schema = self.frame.instance().catalog.begin_transaction(self.frame.state.connection.id);
         txn_schema.touch(plan.tables().map(|table| (table, false)));

@@ -100,7 +100,8 @@ impl Runner<'_> {
                     &self.frame.locks,
                 );
                 open.take_snapshot(&self.frame.client).await?;
-                (open.activity.read, open.activity.uses_storage) = (true, true);
+                open.activity.read = true;
+                open.activity.uses_storage = true;
             }
         }
         let ts = match self.txn.open.as_ref().and_then(OpenTransaction::snapshot_ts) {

@@ -49,7 +49,8 @@ impl Session {
         event: &Arc<StoredProgram>,
         cancel: CancellationToken,
     ) -> Result<()> {
-        (self.frame.cancel, self.programs.sink) = (cancel, ResultSink::Discarded);
+        self.frame.cancel = cancel;
+        self.programs.sink = ResultSink::Discarded;
         self.enter_group(None);
         call::run_event(&mut self.caller(), database, event).await
     }

@@ -633,7 +633,8 @@ impl Session {
             self.frame.state.last_insert_id.store(0, Ordering::Relaxed);
             self.txn.next = (None, None);
             self.clear_warnings();
-            (self.frame.found_rows, self.frame.row_count) = (0, -1);
+            self.frame.found_rows = 0;
+            self.frame.row_count = -1;
             Ok(())
         })
     }

@@ -655,7 +655,8 @@ impl OpenTransaction {
         }
         let aborted = self.abort().await;
         self.release_tables(tables);
-        (self.cell, self.activity.uses_storage) = (Arc::default(), false);
+        self.cell = Arc::default();
+        self.activity.uses_storage = false;
         self.transaction(client).await?;
         aborted
     }

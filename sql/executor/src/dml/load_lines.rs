@@ -170,7 +170,8 @@ impl<'a> LineReader<'a> {
         let mut cursor = Cursor { bytes: &self.buffer, position: self.position, at_end };
         match read(self, &mut cursor) {
             Ok(parsed) => {
-                (self.position, self.retry_bytes) = (cursor.position, 0);
+                self.position = cursor.position;
+                self.retry_bytes = 0;
                 parsed
             }
             Err(Incomplete) => {

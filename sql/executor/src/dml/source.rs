@@ -284,7 +284,8 @@ impl TentativePages {
         statement.effects.restore_row_counts(undo.counts);
         truncate_warnings(&self.ctx.eval.warnings, undo.warning_count);
         self.reader.keep_first().await?;
-        (self.rows_max, self.retried) = (1, Some(undo.first_row));
+        self.rows_max = 1;
+        self.retried = Some(undo.first_row);
         Ok(false)
     }
 }

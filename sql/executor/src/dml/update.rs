@@ -255,7 +255,9 @@ async fn update_chunk(
         }
         if part_bytes >= part_bytes_max {
             counts.changed += Box::pin(apply_all(plan, ctx, eval, &mut changes, options)).await?;
-            (reservation, uncharged_bytes, part_bytes) = (None, 0, 0);
+            reservation = None;
+            uncharged_bytes = 0;
+            part_bytes = 0;
         }
     }
     counts.changed += apply_all(plan, ctx, eval, &mut changes, options).await?;

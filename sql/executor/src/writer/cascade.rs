@@ -308,9 +308,11 @@ impl<'a> TableWriter<'a> {
         }
         let savepoint = self.txn.savepoint();
         let wait = self.locks.wait;
-        (self.locks.wait, self.references.queues_actions) = (LockWait::NoWait, true);
+        self.locks.wait = LockWait::NoWait;
+        self.references.queues_actions = true;
         let result = Box::pin(self.update_in_order(changes)).await;
-        (self.locks.wait, self.references.queues_actions) = (wait, false);
+        self.locks.wait = wait;
+        self.references.queues_actions = false;
         match result {
             Ok(()) => Ok(true),
             Err(error) if error != Error::LockNowait && !is_row_error(&error) => Err(error),

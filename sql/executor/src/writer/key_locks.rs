@@ -351,7 +351,8 @@ impl<'a> KeyLocks<'a> {
     }
 
     async fn release(&mut self, is_unused: fn(&LockedKey) -> bool) -> Result<()> {
-        (self.prefetched, self.blocked) = (false, false);
+        self.prefetched = false;
+        self.blocked = false;
         if self.keys.is_empty() {
             return Ok(());
         }

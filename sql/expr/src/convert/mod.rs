@@ -327,7 +327,8 @@ pub fn to_time(
             match fraction(&number) {
                 (0, 0) => {}
                 (micros, digit) if parsed.has_time => {
-                    (parsed.parts.micros, parsed.seventh_digit) = (micros, digit);
+                    parsed.parts.micros = micros;
+                    parsed.seventh_digit = digit;
                 }
                 _ => truncated(ctx, "date", to_text(value, from))?,
             }

@@ -97,7 +97,8 @@ impl Stopwords {
 const fn pack_lowercase(mut bytes: &[u8]) -> u64 {
     let mut packed = 0;
     while let [first, rest @ ..] = bytes {
-        (packed, bytes) = (packed << 8 | first.to_ascii_lowercase() as u64, rest);
+        packed = packed << 8 | first.to_ascii_lowercase() as u64;
+        bytes = rest;
     }
     packed
 }

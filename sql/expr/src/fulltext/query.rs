@@ -319,7 +319,8 @@ impl<'q> LenientParser<'q, '_> {
             } else {
                 let end = self.rest.find(|c| !is_word_char(c)).unwrap_or(self.rest.len());
                 let (token, rest) = self.rest.split_at(end);
-                (self.rest, self.follows_space) = (rest, false);
+                self.rest = rest;
+                self.follows_space = false;
                 let is_prefix = self.eat('*');
                 if is_ngram && !(is_prefix && self.is_short(token)) {
                     self.phrase(token)

@@ -366,7 +366,8 @@ impl Search {
         });
         for key in keys {
             let term = self.add_term(key, None);
-            (self.terms[term].is_expansion, self.is_expanded) = (true, true);
+            self.terms[term].is_expansion = true;
+            self.is_expanded = true;
         }
     }
 

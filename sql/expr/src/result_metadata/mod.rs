@@ -362,7 +362,8 @@ fn common_type(values: &[FieldType], evaluated: &FieldType) -> FieldType {
         Family::Int if matches!(ty.tp, MysqlType::Bit | MysqlType::Year) => {}
         Family::Int => {
             let widest = values.iter().map(|value| integer_type_for(value, ty.unsigned)).max();
-            (ty.tp, ty.flen) = (widest.unwrap_or(ty.tp), max(&display_chars));
+            ty.tp = widest.unwrap_or(ty.tp);
+            ty.flen = max(&display_chars);
         }
         Family::Decimal => {
             let digits = max(&integer_digits) + u32::from(ty.decimals);
@@ -379,7 +380,8 @@ fn common_type(values: &[FieldType], evaluated: &FieldType) -> FieldType {
             let tp = has(MysqlType::Geometry).then_some(MysqlType::LongBlob).or(tp);
             let collation = ty.collation;
             ty.flen = max(&|value| text_chars(value, collation));
-            (ty.tp, ty.unsigned) = (tp.unwrap_or(MysqlType::Varchar), false);
+            ty.tp = tp.unwrap_or(MysqlType::Varchar);
+            ty.unsigned = false;
         }
         _ => {}
     }

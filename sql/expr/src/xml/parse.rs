@@ -350,7 +350,8 @@ impl<'a> XPathParser<'a> {
             let was_inside = std::mem::replace(&mut self.in_predicate, true);
             let condition = self.or()?;
             self.expect("]")?;
-            (self.context, self.in_predicate) = (outer, was_inside);
+            self.context = outer;
+            self.in_predicate = was_inside;
             nodes = if condition.is_boolean() || matches!(condition, XPathExpr::Nodes(_)) {
                 NodeSetExpr::Where(Box::new(nodes), Box::new(condition))
             } else {

@@ -170,7 +170,8 @@ impl StatusCounters {
     pub fn attribute_work(&mut self, execution: &mut Execution) {
         let counted = (self[Counter::SortRows], self[Counter::CreatedTmpTables]);
         let (rows_sorted, tmp_tables) = std::mem::replace(&mut self.attributed, counted);
-        (execution.rows_sorted, execution.tmp_tables) = (counted.0 - rows_sorted, counted.1 - tmp_tables);
+        execution.rows_sorted = counted.0 - rows_sorted;
+        execution.tmp_tables = counted.1 - tmp_tables;
     }
 
     /// Takes over the work that the operators have counted in `stage`.

@@ -146,7 +146,8 @@ impl SumAccumulator {
         match &mut self.totals {
             Totals::Small(totals) => rows.for_each(|(group, value): (usize, i128)| {
                 let (total, overflow) = totals[group].overflowing_add(value);
-                (totals[group], overflows) = (total, overflows | overflow);
+                totals[group] = total;
+                overflows |= overflow;
                 counts[group] += 1;
             }),
             // No realistic number of 128-bit values can overflow 256 bits.

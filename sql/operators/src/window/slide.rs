@@ -48,7 +48,10 @@ impl<S: Copy, Lift: Fn(usize) -> S, Combine: Fn(S, S) -> S> WindowFold<S, Lift, 
             }
             if !continues && (span.from < from || span.from >= to) {
                 // A new partition, or no overlap with the previous frame.
-                (from, middle, to, back) = (span.from, span.from, span.from, self.empty);
+                from = span.from;
+                middle = span.from;
+                to = span.from;
+                back = self.empty;
                 front.clear();
             }
             back = self.fold(to..span.to.max(to), back);
@@ -60,7 +63,8 @@ impl<S: Copy, Lift: Fn(usize) -> S, Combine: Fn(S, S) -> S> WindowFold<S, Lift, 
                     sum = (self.combine)((self.lift)(row as usize), sum);
                     front.push(sum);
                 }
-                (middle, back) = (to, self.empty);
+                middle = to;
+                back = self.empty;
             }
             from = span.from;
             front.truncate((middle - from) as usize);

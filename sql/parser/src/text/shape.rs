@@ -392,8 +392,10 @@ impl<'a> Scanner<'a> {
     }
 
     fn restore(&mut self, saved: Checkpoint<'a>) {
-        (self.lexer, self.token) = (saved.lexer, saved.token);
-        (self.previous_end, self.copied) = (saved.previous_end, saved.copied);
+        self.lexer = saved.lexer;
+        self.token = saved.token;
+        self.previous_end = saved.previous_end;
+        self.copied = saved.copied;
         self.shape.key.truncate(saved.key_bytes);
         self.shape.literals.truncate(saved.literals);
     }

@@ -38,7 +38,8 @@ pub fn try_merge_join(join: &mut HashJoin) {
     if on.len() == join.on.len() && on.iter().all(|(key, _)| !key.field_type().is_string()) {
         keep_order(&mut join.left);
         keep_order(&mut join.right);
-        (join.on, join.is_merge_join) = (on, true);
+        join.on = on;
+        join.is_merge_join = true;
     }
 }
 

@@ -447,7 +447,8 @@ impl<'p> TableBuilder<'p> {
         match reads {
             [] => {}
             [(index, conditions)] if conditions.search.is_some() => {
-                (row.access_type, row.refs) = ("fulltext", vec!["const".to_owned()]);
+                row.access_type = "fulltext";
+                row.refs = vec!["const".to_owned()];
                 row.keys = vec![(index.name.clone(), 0)];
                 if !row.possible_keys.contains(&index.name) {
                     row.possible_keys.push(index.name.clone());
@@ -460,7 +461,8 @@ impl<'p> TableBuilder<'p> {
             _ => {
                 let names: Vec<&str> = row.keys.iter().map(|(name, _)| name.as_str()).collect();
                 let note = format!("Using sort_union({})", names.join(","));
-                (row.access_type, row.extra) = ("index_merge", vec![note]);
+                row.access_type = "index_merge";
+                row.extra = vec![note];
             }
         }
         if has_conditions(filter) || row.access_type == "range" {

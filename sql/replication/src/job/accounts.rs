@@ -126,7 +126,8 @@ pub async fn sync(job: &Job) -> Result<()> {
             }
             job.host.note(format!("skipped a grant to {}: {reason}", account.name));
             if MISSING_OBJECT_ERRORS.contains(&code) {
-                (*stored, is_complete) = (checksum(account) ^ LACKS_GRANT, false);
+                *stored = checksum(account) ^ LACKS_GRANT;
+                is_complete = false;
             }
         }
         if created.contains(&account.name) && !account.is_locked() {

@@ -120,7 +120,8 @@ async fn round(job: &Job, has_restarted: &mut bool) -> Result<bool> {
     accounts::sync(job).await?;
     {
         let mut progress = job.progress.lock();
-        (progress.is_copied, progress.state.tables) = (true, CopiedTables::default());
+        progress.is_copied = true;
+        progress.state.tables = CopiedTables::default();
     }
     job.save().await.map(|()| true)
 }

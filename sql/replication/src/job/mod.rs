@@ -92,12 +92,16 @@ async fn monitor(job: &Job) -> Error {
         let sampled = tokio::time::timeout(SAMPLE_TIMEOUT, sample(&job.source, conn.take())).await;
         if let Ok(Ok((kept, current))) = sampled {
             report(job, previous.as_ref(), &current);
-            (conn, previous, answered_at) = (Some(kept), Some(current), Instant::now());
+            conn = Some(kept);
+            previous = Some(current);
+            answered_at = Instant::now();
         } else if answered_at.elapsed() > SILENCE_MAX {
             return Error::Connection(format!("{} does not answer", job.source.server.address()));
         } else {
             let mut report = job.report.lock();
-            (report.source, report.lag_s, previous) = (None, None, None);
+            report.source = None;
+            report.lag_s = None;
+            previous = None;
         }
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }

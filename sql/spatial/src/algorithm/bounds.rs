@@ -41,7 +41,8 @@ impl Bounds {
         let mut reached = (east - 360.0).max(west);
         for rect in boxes {
             if rect.min().x - reached > (360.0 - (east - west)).max(0.0) {
-                (west, east) = (rect.min().x, reached + 360.0);
+                west = rect.min().x;
+                east = reached + 360.0;
             }
             reached = reached.max(rect.max().x);
         }

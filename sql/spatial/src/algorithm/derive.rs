@@ -245,7 +245,8 @@ fn interpolate(
             };
             points.push(start.into());
             check_new_points(points.len())?;
-            (passed, target) = (target, target + interval);
+            passed = target;
+            target += interval;
         }
         passed = at_end;
     }

@@ -306,7 +306,8 @@ impl Operand {
         for piece in pieces.iter_mut().filter(|piece| piece.location < Location::Ring) {
             let sample = || if is_free { line.start } else { surface.midpoint(piece.line) };
             if !self.parts.polygons.is_empty() && self.encloses(sample(), &select) {
-                (piece.location, piece.area_on_right) = (Location::Area, true);
+                piece.location = Location::Area;
+                piece.area_on_right = true;
             }
         }
         pieces

@@ -191,7 +191,8 @@ impl Spheroid {
             if length == 0.0 || (next - fraction).abs() * length < 1e-14 {
                 break;
             }
-            (fraction, foot) = (next, self.point_on(edge, next));
+            fraction = next;
+            foot = self.point_on(edge, next);
         }
         if fraction > 0.0 && fraction < 1.0 { to_ends.min(self.distance(point, foot)) } else { to_ends }
     }

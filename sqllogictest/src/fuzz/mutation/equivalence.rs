@@ -176,7 +176,8 @@ impl Parameters {
             conditions.filter(|index| tokens.is_integer(*index) && tokens.is(index - 1, "= < > BETWEEN"))
         {
             let other: i64 = rng.random_range(0..300);
-            (marked[index], varied[index]) = ("? ".to_owned(), format!("{other} "));
+            marked[index] = "? ".to_owned();
+            varied[index] = format!("{other} ");
             executions[0].push(Value::Int(other));
             executions[1].push(Value::Int(tokens.word(index).parse().unwrap_or_default()));
         }

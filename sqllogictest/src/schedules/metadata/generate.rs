@@ -154,7 +154,8 @@ impl Generator {
                 _ => session.is_in_transaction = false,
             }
         } else if self.chance(begin_percent) {
-            (session.is_in_transaction, session.has_savepoint) = (true, self.chance(15));
+            session.is_in_transaction = true;
+            session.has_savepoint = self.chance(15);
             session.locked_tables.clear();
             let savepoint = session.has_savepoint.then(|| "SAVEPOINT s".to_owned());
             return ["BEGIN".to_owned()]

@@ -122,7 +122,8 @@ impl Samples {
             known.runs = [known.runs[0] + sample.runs[0], known.runs[1] + sample.runs[1]];
             if known.is_approximate && !sample.is_approximate && self.bytes < SAMPLE_BYTES_MAX {
                 self.bytes += sample.sql.len();
-                (known.sql, known.is_approximate) = (sample.sql, false);
+                known.sql = sample.sql;
+                known.is_approximate = false;
             }
         } else if self.by_digest.len() < SAMPLES_MAX && self.bytes < SAMPLE_BYTES_MAX {
             self.bytes += sample.sql.len();

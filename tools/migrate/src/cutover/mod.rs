@@ -187,7 +187,9 @@ async fn decide(args: &CutoverArgs, lock: &Mutex<Conn>, is_confirmed: &mut bool)
         }
         // The comparison will show whether the later writes matter.
         outcome.unwrap_or_else(|error| say(&format!("warning: {error}")));
-        (record.is_back, record.phase, record.paused_at_ms) = (true, Phase::Begun, 0);
+        record.is_back = true;
+        record.phase = Phase::Begun;
+        record.paused_at_ms = 0;
         sides = Sides { old: sides.new, new: sides.old };
     }
     if args.abort {
@@ -596,7 +598,8 @@ impl Cutover<'_> {
         old.open(&[], &[], self.record.has_scheduler).await?;
         say(&format!("aborted: {} is writable, and {} follows it", old.name, new.name));
         if self.record.is_back {
-            (self.record.is_back, self.record.has_way_back) = (false, true);
+            self.record.is_back = false;
+            self.record.has_way_back = true;
             return self.save(Phase::Done).await;
         }
         Ok(self.lock.lock().await.query_drop("SET GLOBAL rutile_cutover = DEFAULT").await?)

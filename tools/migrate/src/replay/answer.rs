@@ -102,7 +102,8 @@ impl Answer {
             anagram = hash((anagram, powers.fold(0, u64::wrapping_add)));
         }
         self.count += 1;
-        (self.sum, self.chain) = (self.sum.wrapping_add(row.hash), hash((self.chain, row.hash)));
+        self.sum = self.sum.wrapping_add(row.hash);
+        self.chain = hash((self.chain, row.hash));
         self.anagram_sum = self.anagram_sum.wrapping_add(anagram);
         if self.kept < KEPT_MAX {
             self.kept += 1 + row.floats.len();

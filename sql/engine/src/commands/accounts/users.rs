@@ -130,7 +130,8 @@ impl AccountCommand<'_> {
         let mut generated = Vec::new();
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
-            (missing, generated) = (Vec::new(), Vec::new());
+            missing = Vec::new();
+            generated = Vec::new();
             for (name, (_, option)) in names.iter().zip(&alter.users) {
                 self.check_killed()?;
                 let Some(account) = accounts.get_mut(name) else {

@@ -157,7 +157,8 @@ impl OpenHandlers {
         for handler in self.0.values_mut() {
             if locks.holds(&LockRequest::table(case, &handler.database, &handler.table, LockMode::Exclusive))
             {
-                (handler.lock, handler.cursor) = (None, None);
+                handler.lock = None;
+                handler.cursor = None;
             }
         }
     }

@@ -155,7 +155,8 @@ pub(crate) async fn signal(caller: &mut Caller<'_>, signal: &Signal, ctx: &State
     let mut base = None;
     if signal.is_resignal {
         let area = caller.programs.diagnostics.stack.last().ok_or(Error::ResignalWithoutHandler)?;
-        (earlier, base) = (area.conditions.clone(), Some(area.handled.clone()));
+        earlier = area.conditions.clone();
+        base = Some(area.handled.clone());
         if let Some(position) =
             earlier.iter().rposition(|other| *other == area.handled).filter(|_| signal.sql_state.is_none())
         {
@@ -190,7 +191,8 @@ pub(crate) async fn signal(caller: &mut Caller<'_>, signal: &Signal, ctx: &State
         add_condition(caller, condition.clone());
         let conditions = conditions(caller);
         if let Some(area) = caller.programs.diagnostics.stack.last_mut().filter(|_| signal.is_resignal) {
-            (area.conditions, area.handled) = (conditions, condition);
+            area.conditions = conditions;
+            area.handled = condition;
             caller.programs.diagnostics.clear_count += 1;
         }
         return Ok(());

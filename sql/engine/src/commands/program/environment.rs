@@ -124,7 +124,8 @@ impl ProgramFrame {
     /// database if the program had those of its caller.
     pub fn pop(self, caller: &mut Frame) {
         let frame = self.frame;
-        (caller.found_rows, caller.row_count) = (frame.found_rows, frame.row_count);
+        caller.found_rows = frame.found_rows;
+        caller.row_count = frame.row_count;
         caller.writes_hot_row = frame.writes_hot_row;
         if !self.has_own_identity && !Arc::ptr_eq(&caller.identity, &frame.identity) {
             caller.set_identity(frame.identity);

@@ -99,7 +99,8 @@ pub(super) async fn recent(
         let found =
             last_in_period(instance, table, (start, until), limit - commits.len(), access, ctx).await?;
         commits.extend(found.into_iter().rev());
-        (until, period_ms) = (start, period_ms.saturating_mul(PERIOD_GROWTH));
+        until = start;
+        period_ms = period_ms.saturating_mul(PERIOD_GROWTH);
     }
     Ok(commits)
 }

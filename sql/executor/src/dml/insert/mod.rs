@@ -467,7 +467,9 @@ impl<'a> Inserter<'a> {
             if source.finish_chunk(result).await? {
                 continue;
             }
-            (self.counts, self.row_number, self.pending_bytes) = (counts, row_number, 0);
+            self.counts = counts;
+            self.row_number = row_number;
+            self.pending_bytes = 0;
             self.pending.clear();
             if let Some(ids) = &mut self.ids {
                 generated.into_iter().for_each(|id| ids.release(id));

@@ -47,7 +47,8 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         && gather::runs_locally(gather, ctx)?
     {
         // The plan is not pushed down, so a single stage is enough.
-        (node, stage) = (partial, AggregatePhase::Complete);
+        node = partial;
+        stage = AggregatePhase::Complete;
     }
     let input = operator::open(&node.input, ctx)?;
     if !node.is_streaming && ctx.has_demand() {

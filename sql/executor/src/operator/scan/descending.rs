@@ -53,7 +53,8 @@ impl Windows {
     /// Removes the next window from the end of ascending `ranges`.
     fn take(&mut self, ranges: &mut Vec<KeyRange>) -> Vec<KeyRange> {
         let Some(position) = self.position.checked_sub(self.width) else { return std::mem::take(ranges) };
-        (self.position, self.width) = (position, self.width.saturating_mul(GROWTH));
+        self.position = position;
+        self.width = self.width.saturating_mul(GROWTH);
         let bound = Bytes::from([&self.prefix[..], &position.to_be_bytes()].concat());
         let mut window = ranges.split_off(ranges.partition_point(|range| range.end <= bound));
         if let Some(first) = window.first_mut().filter(|first| first.start < bound) {

@@ -196,7 +196,8 @@ impl ReaderState {
         let mut plan = StorePlan { scan: self.decoder.spec(), desc: pages.is_descending(), steps };
         let mut request = gather::build_request(&plan, true, &self.ctx);
         if let Some(rows) = self.ctx.rows_wanted {
-            (request.first_page_rows, request.concurrency) = (rows.max(1) as u64, 1);
+            request.first_page_rows = rows.max(1) as u64;
+            request.concurrency = 1;
         }
         let schema = self.decoder.schema();
         let node = self.node;

@@ -115,7 +115,8 @@ pub async fn performance_schema_status(ctx: &StatementContext) -> Vec<(String, u
     let mut threads = 0;
     let mut digests = 0;
     for counts in cluster::ask_all(CountInstruments, ctx).await {
-        (threads, digests) = (threads + counts.0, digests + counts.1);
+        threads += counts.0;
+        digests += counts.1;
     }
     let mut rows = Vec::new();
     let mut total = 0;

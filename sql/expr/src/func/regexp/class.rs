@@ -84,7 +84,8 @@ impl Translator {
             if let Some(c) = single {
                 push_literal(&mut union.plain, c);
             }
-            (from, first) = (single, false);
+            from = single;
+            first = false;
         }
         if negated && before.is_none() && union.alternatives.is_empty() {
             return Ok(format!("[^{}]", union.plain));

@@ -148,7 +148,8 @@ impl Translator {
             ')' => {
                 let group = self.groups.pop().ok_or(Error::RegexpMismatchedParenthesis)?;
                 self.out.push(')');
-                (self.flags, self.can_repeat) = (group.flags, group.can_repeat);
+                self.flags = group.flags;
+                self.can_repeat = group.can_repeat;
             }
             '|' => self.assertion("|"),
             '.' if self.flags.dot_all => self.atom("(?s:.)"),

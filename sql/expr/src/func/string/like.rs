@@ -242,7 +242,8 @@ impl Pattern {
                         checkpoint(SCAN_STEP_CHARS);
                     }
                     retry = Some((from + 1, after));
-                    (pos, token) = (from + 1, after);
+                    pos = from + 1;
+                    token = after;
                 }
                 _ => return false,
             }

@@ -331,12 +331,15 @@ fn parse(text: &str, pattern: &str) -> Option<(Parts, bool)> {
     }
     if let Some(day) = c.day_of_year.filter(|_| c.parts.year > 0) {
         let (_, month, date) = date_from_day_number(day_number(c.parts.year, 1, 1) + i64::from(day) - 1);
-        (c.parts.month, c.parts.day) = (month, date);
+        c.parts.month = month;
+        c.parts.day = date;
     }
     if let (Some((week, monday_first)), Some(weekday)) = (c.week, c.weekday) {
         let year = c.week_year.unwrap_or(c.parts.year);
         let (y, month, day) = date_from_day_number(day_of_week(year, week, monday_first, weekday));
-        (c.parts.year, c.parts.month, c.parts.day) = (y, month, day);
+        c.parts.year = y;
+        c.parts.month = month;
+        c.parts.day = day;
     }
     Some((c.parts, !input.rest.trim_start().is_empty()))
 }

@@ -75,7 +75,8 @@ impl Parser<'_> {
     /// Parses a fragment with `rule` and returns its index.
     fn fragment(&mut self, rule: impl FnOnce(&mut Self) -> Result<Statement>) -> Result<usize> {
         let start = self.tok.start;
-        (self.params, self.selects) = (0, 0);
+        self.params = 0;
+        self.selects = 0;
         let statement = rule(self)?;
         let text = self.text_from(start);
         let set_vars = std::mem::take(&mut self.set_vars).into();
@@ -244,7 +245,8 @@ impl Parser<'_> {
             targets.push(self.builder().position());
             self.statements(&["WHEN", "ELSE", "END"])?;
             exits.push(self.builder().emit_forward_jump());
-            (self.params, self.builder().slots) = (params, slots);
+            self.params = params;
+            self.builder().slots = slots;
         }
         let builder = self.builder();
         let statement = Arc::new(Statement::Do(vec![Expr::Case { operand, whens, else_ }]));

@@ -185,7 +185,8 @@ fn renumber(plan: &mut LogicalPlan, ids: &HashMap<ColumnId, ColumnId>) {
         LogicalPlan::Scan(scan) => {
             scan.schema = renumbered(&scan.schema);
             for column in &mut scan.session_columns {
-                (column.id, column.expr) = (new(column.id), column.expr.clone().map_columns(&new));
+                column.id = new(column.id);
+                column.expr = column.expr.clone().map_columns(&new);
             }
         }
         LogicalPlan::CteRead(read) => read.schema = renumbered(&read.schema),

@@ -69,7 +69,8 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet, is_set: bool) -> LogicalPla
                 .filter(|(column, _)| needed.contains(&column.id))
                 .map(|(c, position)| (c.clone(), *position))
                 .unzip();
-            (read.schema, read.positions) = (Schema::new(columns), positions);
+            read.schema = Schema::new(columns);
+            read.positions = positions;
             LogicalPlan::CteRead(read)
         }
         LogicalPlan::Filter { input, predicates } => {

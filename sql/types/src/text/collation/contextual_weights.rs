@@ -31,13 +31,15 @@ pub fn thai(text: &str) -> Vec<u16> {
         }
         if remaining > 1 && LEADING_VOWELS.contains(&byte) && CONSONANTS.contains(&bytes[pos + 1]) {
             bytes.swap(pos, pos + 1);
-            (pos, remaining) = (pos + 2, remaining - 2);
+            pos += 2;
+            remaining -= 2;
             continue;
         }
         if byte.is_ascii() {
             bytes[pos] = if byte == 0 { b' ' } else { byte.to_ascii_lowercase() };
         }
-        (pos, remaining) = (pos + 1, remaining - 1);
+        pos += 1;
+        remaining -= 1;
     }
     bytes.into_iter().map(|byte| u16::from(byte) << 8).collect()
 }

@@ -416,7 +416,8 @@ impl WeightTable {
                     // entry in `common`.
                     return x.cmp(&y);
                 }
-                (a, b) = (&a[x_length..], &b[y_length..]);
+                a = &a[x_length..];
+                b = &b[y_length..];
             }
             if a.is_empty() && b.is_empty() {
                 return Ordering::Equal;

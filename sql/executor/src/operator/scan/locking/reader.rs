@@ -586,7 +586,9 @@ impl LockingReader {
         if locked.is_empty() && self.page.is_scanned && self.retention == Retention::Matches {
             // Wait with a lock on the entry alone, without the gap before it.
             let entry = &mut self.page.entries[positions[0]];
-            (entry.pair, entry.row, self.page.awaits_last) = (None, None, true);
+            entry.pair = None;
+            entry.row = None;
+            self.page.awaits_last = true;
             return Ok(());
         }
         if locked.is_empty() {
