@@ -282,7 +282,7 @@ impl StateMachine {
     pub fn from_image(image: StateImage) -> Self {
         let mut state = StateMachine {
             revision: image.revision.max(1),
-            // Snapshots written by older releases contain no events.
+            // Without events, no earlier revision can be read.
             compacted_revision: if image.events.is_empty() && image.revision > 1 {
                 image.revision
             } else {

@@ -262,7 +262,7 @@ async fn compare_entries(
     let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
     let hasher = ahash::RandomState::new();
     let add = |(count, sum): &mut (u64, u64), key: &[u8], value: &[u8]| {
-        // Older releases did not always update the restore data of a multi-valued index, which nothing reads.
+        // The values of a multi-valued index are not compared: they hold restore data that nothing reads.
         let value = if index.kind.is_btree() { &[][..] } else { value };
         *count += 1;
         *sum = sum.wrapping_add(hasher.hash_one((key, value)));

@@ -55,7 +55,7 @@ impl GtidExecuted {
 }
 
 /// Returns the value of a variable that the cluster's log determines, without I/O. Returns `None` for other
-/// variables, and for those that have their ordinary value because the log is off.
+/// variables, and for a variable such as `log_bin` while the log is off: its ordinary value then applies.
 pub fn binlog_variable(instance: &Instance, name: &str) -> Option<VariableValue> {
     let binlog = &instance.binlog;
     let value = match name {

@@ -170,7 +170,7 @@ impl StatementLocks<'_> {
     }
 }
 
-/// Returns the locks of a plan in MySQL's order, and the position of the first one that the statement does not name.
+/// Returns the locks of a plan in MySQL's order, and the position of the first lock on an object that the statement does not name.
 pub(super) fn requests(
     plan: &Plan,
     schema: &InfoSchema,

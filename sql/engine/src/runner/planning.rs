@@ -29,11 +29,11 @@ use crate::plan_cache::cached_plan::is_same_plan;
 /// Name of the trace table. Queries that read it are not traced.
 const OPTIMIZER_TRACE_TABLE: &str = "OPTIMIZER_TRACE";
 
-/// Maximum number of loads for one statement. A second one is needed if an analysis is evicted or replaced during the
+/// Maximum number of loads for one statement. A second load is needed if an analysis is evicted or replaced during the
 /// first.
 const ANALYSIS_LOADS_MAX: u32 = 2;
 
-/// The analyses that one statement loads. Planning does no I/O: it notes those that it misses, and is repeated.
+/// The analyses that one statement loads. Planning does no I/O: it notes which analyses are missing, and the statement is planned again once they have been loaded.
 #[derive(Default)]
 pub(super) struct AnalysisLoads {
     loaded: Vec<Arc<Analysis>>,

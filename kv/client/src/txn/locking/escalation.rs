@@ -56,7 +56,7 @@ impl HeldLocks {
         locks
     }
 
-    /// Records the locks that an escalation has taken, after it has released those that they replace.
+    /// Records the range locks that an escalation has taken. It has already released the locks that they replace.
     fn end_escalation(&mut self, merged: Vec<RangeSlot>) {
         self.escalations.merged.extend(merged);
         self.escalations.merged.sort_unstable();

@@ -18,7 +18,7 @@ pub(crate) struct ViewCondition {
 }
 
 impl ViewCondition {
-    /// Combines a condition with those of its clause's subqueries that it reads.
+    /// Pairs a condition with the subqueries that it reads. `applies` holds all subqueries of its clause.
     pub fn new(expr: &Expr, applies: &[PendingApply]) -> Self {
         let read = expr.columns();
         let applies = applies.iter().filter(|apply| read.contains(&apply.output.id)).cloned().collect();
