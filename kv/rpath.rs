@@ -1,7 +1,7 @@
 //! Lets executables find a prebuilt RocksDB shared library at run time (see `scripts/rocksdb.sh`).
 //!
-//! Link arguments apply only to the package that emits them, so every package that links `rutile-kv-engine` into
-//! an executable uses this build script.
+//! Link arguments apply only to the package that emits them, so every package that links `rutile-kv-engine`
+//! into an executable uses this build script.
 
 use std::env;
 

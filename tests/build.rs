@@ -1,5 +1,5 @@
-//! Sets `cfg(lacks = "…")` for each word of `RUTILE_TEST_LACKS`, so that the tests which this machine cannot run are
-//! reported as ignored. `scripts/test.sh` sets the variable.
+//! Sets `cfg(lacks = "…")` for each word of `RUTILE_TEST_LACKS`, so that the tests which this machine cannot
+//! run are reported as ignored. `scripts/test.sh` sets the variable.
 
 fn main() {
     println!("cargo::rerun-if-env-changed=RUTILE_TEST_LACKS");

@@ -13,8 +13,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of jobs that are reported.
 const FINDINGS_MAX: usize = 20;
 
-/// Returns a finding for each active job, as listed by the first SQL server that answers. Other checks report the
-/// servers that do not answer.
+/// Returns a finding for each active job, as listed by the first SQL server that answers. Other checks report
+/// the servers that do not answer.
 pub async fn findings(peers: &Peers, survey: &Survey) -> Vec<Finding> {
     if survey.enabled_release.is_none_or(|enabled| enabled < FIRST_RELEASE) {
         return Vec::new();
@@ -31,7 +31,8 @@ pub async fn findings(peers: &Peers, survey: &Survey) -> Vec<Finding> {
 /// Returns whether a job needs attention. Backups and the binary log have checks of their own.
 fn is_failing(job: &JobStatus) -> bool {
     let has_own_check = matches!(job.kind, JobType::Backup | JobType::Binlog);
-    // Only a schema change pauses by itself. Other paused jobs may still have the error of their last attempt.
+    // Only a schema change pauses by itself. Other paused jobs may still have the error of their last
+    // attempt.
     let has_paused_itself = job.kind == JobType::SchemaChange && job.phase == Phase::Paused;
     let is_stuck = has_paused_itself || matches!(job.phase, Phase::Retrying | Phase::Stopped);
     is_stuck && job.error.is_some() && !has_own_check

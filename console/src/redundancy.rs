@@ -1,9 +1,9 @@
 //! Decides from the observed progress which processes can be stopped, and whether a node has caught up.
 //! Performs no I/O.
 //!
-//! A process can be stopped if each Raft group in which it votes has a majority of other voters that are *usable*: they
-//! have answered, are not behind, have no disqualifying finding and no broken link. Stores count as a whole, which
-//! can only turn a yes into a no.
+//! A process can be stopped if each Raft group in which it votes has a majority of other voters that are
+//! *usable*: they have answered, are not behind, have no disqualifying finding and no broken link. Stores
+//! count as a whole, which can only turn a yes into a no.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,9 @@
-//! The decisions that derive [cluster time](rutile_base::clock) from readings of several system clocks, the *votes*.
+//! The decisions that derive [cluster time](rutile_base::clock) from readings of several system clocks, the
+//! *votes*.
 //!
-//! Three votes give their median. Two that disagree allow any time between them, so a running clock just continues.
-//! With one wrong clock among two or more, the result therefore lies within the range of the right ones.
+//! Three votes give their median. Two that disagree allow any time between them, so a running clock just
+//! continues. With one wrong clock among two or more, the result therefore lies within the range of the right
+//! ones.
 
 use std::time::Instant;
 
@@ -36,11 +38,11 @@ pub(crate) fn error_us(votes: &[Reading], clock: &Reading) -> i64 {
     clock.unix_us.clamp(low, high) - clock.unix_us
 }
 
-/// Returns the time at which a new leader starts. `own` is its system clock, read last, and `floor` is a time that
-/// the cluster is known to have reached.
+/// Returns the time at which a new leader starts. `own` is its system clock, read last, and `floor` is a time
+/// that the cluster is known to have reached.
 ///
-/// If the votes leave a choice, it takes the earliest clock that is not in the known past. So a clock that is ahead
-/// loses as the later one, and a clock that is behind loses against the floor.
+/// If the votes leave a choice, it takes the earliest clock that is not in the known past. So a clock that is
+/// ahead loses as the later one, and a clock that is behind loses against the floor.
 pub(crate) fn start_time(votes: &[Reading], own: &Reading, floor: &Reading) -> Reading {
     let now = own.received;
     let (floor_us, _) = floor.bounds(now);
@@ -50,9 +52,9 @@ pub(crate) fn start_time(votes: &[Reading], own: &Reading, floor: &Reading) -> R
     Reading::at(now, earliest_us.max(floor_us).clamp(low, high))
 }
 
-/// Updates the history for a leader that starts at the cluster time `wall_ms`. Its predecessor's timestamp window, of
-/// the length `window_ms`, ends at `old_end_ms` and was written at the cluster time `saved_ms`. An ordinary failover
-/// adds no period.
+/// Updates the history for a leader that starts at the cluster time `wall_ms`. Its predecessor's timestamp
+/// window, of the length `window_ms`, ends at `old_end_ms` and was written at the cluster time `saved_ms`. An
+/// ordinary failover adds no period.
 pub(crate) fn take_over(
     history: &mut ClockHistory,
     old_end_ms: u64,

@@ -33,7 +33,8 @@ pub struct Config {
     pub tso_window: ReadableDuration,
     /// Number of replicas per region.
     pub replicas_max: u32,
-    /// Raft log size above which the log is compacted into a snapshot, unless the last snapshot is over twice as large.
+    /// Raft log size above which the log is compacted into a snapshot, unless the last snapshot is over twice
+    /// as large.
     pub log_size_max: ByteSize,
     /// Interval of progress notifications for watches that request them.
     pub watch_progress_interval: ReadableDuration,

@@ -3,7 +3,8 @@
 //! The list is fixed when the data directory is created. A member is rejected if it has a different list,
 //! belongs to another cluster or has lost its data directory, because a member that forgot its votes could
 //! elect a leader that lacks acknowledged writes. A replacement member (successor) has the same name and slot
-//! as the lost one, but a new, larger Raft id. A member whose log is damaged or outdated becomes its own successor.
+//! as the lost one, but a new, larger Raft id. A member whose log is damaged or outdated becomes its own
+//! successor.
 //!
 //! The member of a [node](crate::nodes) lists only itself, and learns the others from the replicated state.
 
@@ -111,7 +112,8 @@ impl Members {
 
     /// Returns whether a release before 0.5.0 was the last to use a data directory. It only reads.
     ///
-    /// Later releases keep a copy of each of the two [state files](state_file). The loss of one copy is merely damage.
+    /// Later releases keep a copy of each of the two [state files](state_file). The loss of one copy is
+    /// merely damage.
     #[must_use]
     pub fn is_from_old_release(dir: &Path) -> bool {
         let identity = dir.join(IDENTITY_FILE);

@@ -1,11 +1,12 @@
 //! Nodes: processes that run a PD member, a store and a SQL server together (`rutile start`).
 //!
-//! Every node is a member of PD's Raft group. As many vote as a region has replicas, but an odd number and at least
-//! three, or one until there are three. The others are learners, so they can replace a voter without copying anything.
-//! The leader repeatedly applies [`next_step`] to bring the group in line with the replicated node records.
+//! Every node is a member of PD's Raft group. As many vote as a region has replicas, but an odd number and at
+//! least three, or one until there are three. The others are learners, so they can replace a voter without
+//! copying anything. The leader repeatedly applies [`next_step`] to bring the group in line with the
+//! replicated node records.
 //!
-//! Only a node that is up and has caught up is promoted, and the leader is never demoted. An exchange for the sake of
-//! location raises the sum of the distances between the voters, so such exchanges end.
+//! Only a node that is up and has caught up is promoted, and the leader is never demoted. An exchange for the
+//! sake of location raises the sum of the distances between the voters, so such exchanges end.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -116,8 +117,8 @@ pub enum Step {
     MarkRemoved(u64),
 }
 
-/// Returns the number of voters: the replica count, rounded up to an odd number as far as there are nodes, and at least
-/// three.
+/// Returns the number of voters: the replica count, rounded up to an odd number as far as there are nodes,
+/// and at least three.
 fn voter_count(replicas: u32, nodes: usize) -> usize {
     let odd_nodes = nodes.saturating_sub(1) | 1;
     (replicas as usize | 1).min(odd_nodes).max(3)
@@ -127,8 +128,9 @@ fn without(ids: &BTreeSet<u64>, id: u64) -> BTreeSet<u64> {
     ids.iter().copied().filter(|other| *other != id).collect()
 }
 
-/// Returns the next step towards a group in which all `nodes` are members, and the voters are healthy, as many as
-/// `replicas` calls for, and far apart. `distance` takes two node ids. Among equals, the earliest nodes are preferred.
+/// Returns the next step towards a group in which all `nodes` are members, and the voters are healthy, as
+/// many as `replicas` calls for, and far apart. `distance` takes two node ids. Among equals, the earliest
+/// nodes are preferred.
 #[must_use]
 pub fn next_step(
     nodes: &[(u64, NodeState)],
@@ -207,8 +209,9 @@ pub fn next_step(
     replace(voter, learner)
 }
 
-/// Returns the next step towards a group that `preferred` leads. If `may_promote` is set and that node is a learner, it
-/// takes the vote of another node, provided that the voters get no closer to each other. So [`next_step`] does not undo that.
+/// Returns the next step towards a group that `preferred` leads. If `may_promote` is set and that node is a
+/// learner, it takes the vote of another node, provided that the voters get no closer to each other. So
+/// [`next_step`] does not undo that.
 #[must_use]
 pub fn step_towards(
     preferred: u64,
@@ -260,8 +263,8 @@ mod tests {
         next_step(&nodes, &membership(voters, learners, caught_up), 1, 3, |_, _| 0)
     }
 
-    /// Returns the step of leader 1 for nodes whose zones are the letters of `zones`. They are up unless `states` lists
-    /// them, and have caught up unless they are down or disconnected.
+    /// Returns the step of leader 1 for nodes whose zones are the letters of `zones`. They are up unless
+    /// `states` lists them, and have caught up unless they are down or disconnected.
     fn step_in(zones: &str, replicas: u32, voters: &[u64], states: &[(u64, NodeState)]) -> Option<Step> {
         let ids = || 1..=zones.len() as u64;
         let state = |id: u64| states.iter().find(|(node, _)| *node == id).map_or(Up, |(_, state)| *state);

@@ -1,8 +1,8 @@
 //! PD's small text files, each of which has a copy with a checksum.
 //!
-//! `<name>` holds only the text, as release 0.5.0 expects, and decides whether the file exists. `<name>.copy` holds
-//! the CRC32 of the text on its first line, and then the text. A valid copy takes precedence, so damage to either file
-//! has no effect.
+//! `<name>` holds only the text, as release 0.5.0 expects, and decides whether the file exists. `<name>.copy`
+//! holds the CRC32 of the text on its first line, and then the text. A valid copy takes precedence, so damage
+//! to either file has no effect.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -30,7 +30,8 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<()> {
     replace(path, text)
 }
 
-/// Writes the file and its copy again unless both hold `text`. That comes from memory, because both may be damaged.
+/// Writes the file and its copy again unless both hold `text`. That comes from memory, because both may be
+/// damaged.
 pub(crate) fn repair(path: &Path, text: &str) -> Result<()> {
     // Concurrent repairs would share a temporary file.
     static REPAIRING: Mutex<()> = Mutex::new(());

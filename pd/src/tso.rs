@@ -1,6 +1,7 @@
 //! Timestamp oracle (TSO). A timestamp is `unix_ms << 18 | logical`.
 //!
-//! The physical part is the [cluster time](rutile_base::clock) plus the lead in the [history](rutile_proto::clock).
+//! The physical part is the [cluster time](rutile_base::clock) plus the lead in the
+//! [history](rutile_proto::clock).
 //!
 //! Invariants:
 //!
@@ -40,8 +41,8 @@ pub const COUNT_MAX: u32 = (1 << LOGICAL_BITS) - 1;
 
 /// Real time that pays for one borrowed millisecond.
 const BORROW_COST: Duration = Duration::from_millis(2);
-/// Unpaid cost at which a batch waits before it borrows. A large batch waits at half of it, so that a flood of
-/// large batches does not delay ordinary ones.
+/// Unpaid cost at which a batch waits before it borrows. A large batch waits at half of it, so that a flood
+/// of large batches does not delay ordinary ones.
 const DEBT_MAX: Duration = Duration::from_millis(100);
 /// Number of timestamps above which a batch is large.
 const SMALL_COUNT_MAX: u64 = 1024;
@@ -104,8 +105,8 @@ impl Tso {
         Ok(tso)
     }
 
-    /// Starts allocating as the leader of `term`, above every timestamp of earlier leaders. `now` is the cluster
-    /// time. The local state must include all previously acknowledged writes.
+    /// Starts allocating as the leader of `term`, above every timestamp of earlier leaders. `now` is the
+    /// cluster time. The local state must include all previously acknowledged writes.
     ///
     /// # Errors
     ///

@@ -1,7 +1,8 @@
 //! The clock history, which converts between cluster time and the physical part of timestamps.
 //!
-//! Timestamps neither go back nor stop, so when the cluster time is set back, they keep a *lead* over it. The history
-//! has one period, with a constant lead, for the time between two steps. Without periods, the two times are equal.
+//! Timestamps neither go back nor stop, so when the cluster time is set back, they keep a *lead* over it. The
+//! history has one period, with a constant lead, for the time between two steps. Without periods, the two
+//! times are equal.
 //!
 //! ```text
 //! cluster time   10  11  12 | 40  41 | 15  16     the clocks were wrong, and then corrected
@@ -36,8 +37,9 @@ impl ClockHistory {
         self.periods.last().copied().unwrap_or(ALWAYS)
     }
 
-    /// Records that the cluster time was set to `wall_ms` when the timestamps had reached `from_ms`, and returns
-    /// where they continue. A step back raises the lead. A step forward uses it up before the timestamps jump.
+    /// Records that the cluster time was set to `wall_ms` when the timestamps had reached `from_ms`, and
+    /// returns where they continue. A step back raises the lead. A step forward uses it up before the
+    /// timestamps jump.
     pub fn step(&mut self, from_ms: u64, wall_ms: u64) -> u64 {
         let ended = self.periods.pop().unwrap_or(ALWAYS);
         let end_ms = from_ms.max(ended.start_ms);

@@ -1,8 +1,8 @@
 //! Liveness leases, with which PD tells the SQL servers which of them have failed.
 //!
-//! Each server renews one lease, and its locks name that lease. Others may remove the locks of a lease that has ended.
-//! That is all that a lease decides, so the [`Keeper`] needs no durable state, and a lease resumes if its owner is heard
-//! again. The owner's commits find out which locks were removed.
+//! Each server renews one lease, and its locks name that lease. Others may remove the locks of a lease that
+//! has ended. That is all that a lease decides, so the [`Keeper`] needs no durable state, and a lease resumes
+//! if its owner is heard again. The owner's commits find out which locks were removed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,12 +14,14 @@ use crate::pdpb::{RenewLeaseRequest, RenewLeaseResponse};
 pub const LEASE_DURATION: Duration = Duration::from_millis(2500);
 /// Interval between renewals.
 pub const RENEW_INTERVAL: Duration = Duration::from_millis(250);
-/// Time for which a process must have waited for its disk before it counts as stalled, and others take over its work.
+/// Time for which a process must have waited for its disk before it counts as stalled, and others take over
+/// its work.
 pub const STALL: Duration = Duration::from_secs(3);
-/// The wait for its disk from which a process takes the precautions that cost little if the disk responds soon.
+/// The wait for its disk from which a process takes the precautions that cost little if the disk responds
+/// soon.
 pub const STALL_SUSPECTED: Duration = Duration::from_secs(1);
-/// The most that a gap between two requests counts towards the age of the leases. In a longer gap not even the next
-/// caller has reached the keeper, so the keeper was probably unavailable.
+/// The most that a gap between two requests counts towards the age of the leases. In a longer gap not even
+/// the next caller has reached the keeper, so the keeper was probably unavailable.
 const GAP_MAX: Duration = Duration::from_millis(500);
 
 /// The leases that one PD leader has seen in its term.
@@ -40,8 +42,8 @@ struct Lease {
 }
 
 impl Keeper {
-    /// Renews a lease and reports on all leases. `elapsed` is the monotonic time since the start of the term, and `now`
-    /// a fresh timestamp.
+    /// Renews a lease and reports on all leases. `elapsed` is the monotonic time since the start of the term,
+    /// and `now` a fresh timestamp.
     pub fn renew(
         &mut self,
         request: &RenewLeaseRequest,

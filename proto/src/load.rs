@@ -2,7 +2,8 @@
 
 use crate::pdpb::RegionLoad;
 
-/// The load on a leader of one write to the engine per second. A follower, which only logs and applies it, has 1.
+/// The load on a leader of one write to the engine per second. A follower, which only logs and applies it,
+/// has 1.
 const LEADER_WRITE_LOAD: u64 = 3;
 
 impl RegionLoad {

@@ -1,8 +1,8 @@
-//! Release numbers, by which processes tell Rutile from TiKV and know whether they can run in one cluster. Releases
-//! before [`Release::OLDEST_COMPATIBLE`] cannot run in the same cluster as this one.
+//! Release numbers, by which processes tell Rutile from TiKV and know whether they can run in one cluster.
+//! Releases before [`Release::OLDEST_COMPATIBLE`] cannot run in the same cluster as this one.
 //!
-//! Later releases can, because each keeps to the formats of the cluster's *enabled* release. That rises only when the
-//! operator finalizes an upgrade, and older releases are refused from then on.
+//! Later releases can, because each keeps to the formats of the cluster's *enabled* release. That rises only
+//! when the operator finalizes an upgrade, and older releases are refused from then on.
 
 use std::sync::{LazyLock, PoisonError, RwLock};
 
@@ -49,8 +49,8 @@ pub struct OutdatedRelease {
     pub enabled: Release,
 }
 
-/// Returns whether this process knows the row format that stands for a later release's formats in tests. Only the test
-/// build can, if `RUTILE_TEST_RELEASE` makes it report a later release.
+/// Returns whether this process knows the row format that stands for a later release's formats in tests. Only
+/// the test build can, if `RUTILE_TEST_RELEASE` makes it report a later release.
 #[inline]
 #[must_use]
 pub fn reads_test_format() -> bool {
@@ -78,7 +78,8 @@ impl Release {
         *CURRENT
     }
 
-    /// Returns the latest release whose formats the SQL server of this process may write. It can lag behind the cluster.
+    /// Returns the latest release whose formats the SQL server of this process may write. It can lag behind
+    /// the cluster.
     #[must_use]
     pub fn enabled() -> Release {
         *ENABLED.read().unwrap_or_else(PoisonError::into_inner)

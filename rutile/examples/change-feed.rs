@@ -31,7 +31,8 @@ async fn main() -> Result<()> {
                 }
             }
             FeedEvent::Ingested { range } => println!("bulk load in {:?}..{:?}", range.start, range.end),
-            // A consumer stores this timestamp together with its output, and continues from it after a restart.
+            // A consumer stores this timestamp together with its output, and continues from it after a
+            // restart.
             FeedEvent::Resolved(ts) if std::mem::take(&mut has_changes) => println!("{ts} resolved"),
             FeedEvent::Resolved(_) => {}
         }

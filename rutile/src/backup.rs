@@ -1,4 +1,5 @@
-//! `rutile backup`, `rutile restore` and `rutile export`: run the statement of the same name and show its progress.
+//! `rutile backup`, `rutile restore` and `rutile export`: run the statement of the same name and show its
+//! progress.
 
 use std::io::IsTerminal;
 use std::time::Duration;

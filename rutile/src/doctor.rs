@@ -44,7 +44,8 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
         survey.topology.cluster.release.as_deref().unwrap_or("unknown"),
         survey.processes.len()
     );
-    // A process that reports itself unfit, such as for a stalled disk, is often the cause of the other findings.
+    // A process that reports itself unfit, such as for a stalled disk, is often the cause of the other
+    // findings.
     let mut topics = TOPICS.to_vec();
     topics.sort_by_key(|&topic| {
         !all_findings.iter().any(|finding| finding.topic == topic && finding.disqualifies)

@@ -55,11 +55,13 @@ fn store_error(error: rutile_kv_engine::Error) -> Error {
     Error::Config(error.to_string())
 }
 
-/// Checks that all servers in a data directory can open it with `master`, so that none starts if another cannot.
+/// Checks that all servers in a data directory can open it with `master`, so that none starts if another
+/// cannot.
 ///
 /// # Errors
 ///
-/// Fails if the key is missing or wrong, if the data is unencrypted despite a key, or if a conversion is unfinished.
+/// Fails if the key is missing or wrong, if the data is unencrypted despite a key, or if a conversion is
+/// unfinished.
 pub fn check_data_dir(dir: &Path, master: Option<&MasterKey>) -> Result<()> {
     if !dir.is_dir() {
         return Ok(());
@@ -90,7 +92,8 @@ pub fn check_data_dir(dir: &Path, master: Option<&MasterKey>) -> Result<()> {
 ///
 /// # Errors
 ///
-/// Fails if the key cannot be read or written, or a directory is in use, damaged or encrypted with another key.
+/// Fails if the key cannot be read or written, or a directory is in use, damaged or encrypted with another
+/// key.
 pub fn run(args: &EncryptArgs) -> Result<()> {
     if let Some(path) = &args.generate_key {
         write_new_key(path).map_err(|error| file_error(path, error))?;

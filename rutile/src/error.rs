@@ -3,7 +3,8 @@
 /// Result type of the `rutile` command.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// The exit status of a node that is no longer a member of its cluster, and must not be restarted. It is `EX_CONFIG`.
+/// The exit status of a node that is no longer a member of its cluster, and must not be restarted. It is
+/// `EX_CONFIG`.
 pub const REMOVED_EXIT_STATUS: u8 = 78;
 
 /// An error that is reported to the user, with exit status 1 unless it is the node's removal.

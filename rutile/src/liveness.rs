@@ -1,8 +1,8 @@
 //! Keeps the runtime polling its sockets while one of its workers is busy.
 //!
-//! Only one idle worker waits for I/O; the others sleep until a task is scheduled. If that worker starts a long
-//! computation, no worker notices new requests until it ends. Scheduling an empty task wakes a sleeping worker,
-//! which then takes over the waiting.
+//! Only one idle worker waits for I/O; the others sleep until a task is scheduled. If that worker starts a
+//! long computation, no worker notices new requests until it ends. Scheduling an empty task wakes a sleeping
+//! worker, which then takes over the waiting.
 
 use std::time::Duration;
 

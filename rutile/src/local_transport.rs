@@ -85,7 +85,8 @@ macro_rules! dispatch_pd {
 
 macro_rules! dispatch_store {
     ($(($variant:ident, $request:ty, $response:ty, $method:ident),)*) => {
-        /// Boxes each call separately. Otherwise every request would build and move a future as large as the largest.
+        /// Boxes each call separately. Otherwise every request would build and move a future as large as the
+        /// largest.
         fn dispatch_store(service: &Service, request: StoreRequest) -> StoreCall<'_> {
             match request {
                 $(StoreRequest::$variant(request) => Box::pin(async move {
@@ -240,7 +241,8 @@ impl Transport for LocalTransport {
     }
 
     fn is_waiting_for_disks(&self) -> bool {
-        // The only voter of a playground or a single node keeps its lease during a stall, and is never searched for.
+        // The only voter of a playground or a single node keeps its lease during a stall, and is never
+        // searched for.
         (self.pd.is_leader() && self.pd.stalled_for().max(self.stores_stalled_for()) >= STALL_SUSPECTED)
             || self.remote.as_ref().is_some_and(|remote| remote.is_waiting_for_disks())
     }

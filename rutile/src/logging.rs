@@ -89,7 +89,8 @@ impl FieldTexts {
     }
 }
 
-/// Logs a panic. The standard hook would block on a hung log, and so keep the panic from reaching the supervisor.
+/// Logs a panic. The standard hook would block on a hung log, and so keep the panic from reaching the
+/// supervisor.
 fn log_panic(info: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
     let backtrace = Backtrace::capture();

@@ -13,7 +13,8 @@ use rutile_base::{cpu, exit, supervisor};
 #[global_allocator]
 static ALLOCATOR: CountingAllocator<mimalloc::MiMalloc> = CountingAllocator(mimalloc::MiMalloc);
 
-/// Raises the soft limit on open files, which is often 1,024, to the hard limit. `rutile doctor` reports a low one.
+/// Raises the soft limit on open files, which is often 1,024, to the hard limit. `rutile doctor` reports a
+/// low one.
 fn raise_open_files_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
@@ -50,11 +51,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// Writes the execution counts for profile-guided optimization. [`exit::now`] skips the handler that would do so.
+/// Writes the execution counts for profile-guided optimization. [`exit::now`] skips the handler that would do
+/// so.
 #[cfg(instrumented)]
 #[allow(unsafe_code)]
 fn write_profile() {
-    // SAFETY: The profiler runtime defines this function, which takes no arguments and can be called at any time.
+    // SAFETY: The profiler runtime defines this function, which takes no arguments and can be called at any
+    // time.
     unsafe extern "C" {
         safe fn __llvm_profile_write_file() -> std::ffi::c_int;
     }

@@ -1,5 +1,5 @@
-//! The memory monitor: samples resident memory, publishes the [pressure](rutile_base::memory), trims the caches and
-//! returns freed memory to the operating system.
+//! The memory monitor: samples resident memory, publishes the [pressure](rutile_base::memory), trims the
+//! caches and returns freed memory to the operating system.
 #![allow(unsafe_code)]
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,8 +26,9 @@ const HUGE_PAGES_LIMIT_BYTES_MIN: usize = (2 << 30) - (128 << 20);
 
 static IS_MONITORING: AtomicBool = AtomicBool::new(false);
 
-/// Starts the thread of the monitor. Until [`enable_monitor`] is called, it only purges memory that has been free for a
-/// while. On its own, the allocator purges only during allocations, so an idle process would retain its peak memory.
+/// Starts the thread of the monitor. Until [`enable_monitor`] is called, it only purges memory that has been
+/// free for a while. On its own, the allocator purges only during allocations, so an idle process would
+/// retain its peak memory.
 pub fn spawn_thread() {
     let work = || supervisor::run(PART, || Monitor::new().run());
     if let Err(error) = std::thread::Builder::new().name("rutile-memory".to_owned()).spawn(work) {
@@ -121,7 +122,8 @@ impl Monitor {
         Duration::from_millis(interval_ms.clamp(SAMPLE_INTERVAL_MS_MIN, SAMPLE_INTERVAL_MS_MAX) as u64)
     }
 
-    /// Returns to the operating system the memory that has been free for a while, or all that is free if `is_urgent`.
+    /// Returns to the operating system the memory that has been free for a while, or all that is free if
+    /// `is_urgent`.
     fn purge(&mut self, is_urgent: bool) {
         let start = Instant::now();
         self.purged_at = start;
@@ -135,14 +137,16 @@ impl Monitor {
     }
 }
 
-/// Releases the free pages of the C library's allocator, which RocksDB uses, and which keeps evicted cache blocks.
+/// Releases the free pages of the C library's allocator, which RocksDB uses, and which keeps evicted cache
+/// blocks.
 fn trim_c_heap() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: `malloc_trim` takes no pointers and is thread-safe.
     let _ = unsafe { nix::libc::malloc_trim(0) };
 }
 
-/// Stops the use of transparent huge pages, with which the kernel would fill purged ranges and thread stacks again.
+/// Stops the use of transparent huge pages, with which the kernel would fill purged ranges and thread stacks
+/// again.
 fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     let _ = nix::sys::prctl::set_thp_disable(true);

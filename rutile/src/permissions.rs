@@ -1,7 +1,8 @@
 //! File permissions: data, logs, keys and local backups are private to the server's user.
 //!
-//! New files get that from the umask. The permissions of existing data are the operator's choice, so they are only reported.
-//! Access by the group is not reported, because backup agents and the `fsGroup` of Kubernetes rely on it.
+//! New files get that from the umask. The permissions of existing data are the operator's choice, so they are
+//! only reported. Access by the group is not reported, because backup agents and the `fsGroup` of Kubernetes
+//! rely on it.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -22,7 +23,8 @@ pub fn create_files_privately() {
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
 }
 
-/// Closes a data directory that was prepared for the server and is still empty. If that fails, [`watch`] reports it.
+/// Closes a data directory that was prepared for the server and is still empty. If that fails, [`watch`]
+/// reports it.
 pub(crate) fn close_if_empty(dir: &Path) {
     let is_empty = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
     if is_empty && open_mode(dir).is_some() {
@@ -30,7 +32,8 @@ pub(crate) fn close_if_empty(dir: &Path) {
     }
 }
 
-/// Returns the permissions of a file or directory if they admit every user. A device, such as `/dev/null`, holds no data.
+/// Returns the permissions of a file or directory if they admit every user. A device, such as `/dev/null`,
+/// holds no data.
 fn open_mode(path: &Path) -> Option<u32> {
     let metadata = fs::metadata(path).ok().filter(|metadata| metadata.is_dir() || metadata.is_file())?;
     let mode = metadata.permissions().mode() & 0o777;

@@ -221,7 +221,8 @@ impl Playground {
         )
     }
 
-    /// Shuts down all components gracefully. There is no drain, because clients have no other server to move to.
+    /// Shuts down all components gracefully. There is no drain, because clients have no other server to move
+    /// to.
     pub async fn shutdown(self) {
         self.sql.shutdown(StopMode::Quick).await;
         join_all(self.stores.iter().map(StoreNode::shutdown)).await;
@@ -229,7 +230,8 @@ impl Playground {
     }
 }
 
-/// Returns the configuration of a SQL server that has these addresses and, by default, its logs in `data_dir`.
+/// Returns the configuration of a SQL server that has these addresses and, by default, its logs in
+/// `data_dir`.
 pub(crate) fn sql_config(
     config: &rutile_engine::config::Config,
     data_dir: &Path,
@@ -294,7 +296,8 @@ pub fn store_error(error: &rutile_kv_server::Error) -> Error {
     }
 }
 
-/// Restarts a process that has shut down after a repairable failure of its store. Otherwise returns its result.
+/// Restarts a process that has shut down after a repairable failure of its store. Otherwise returns its
+/// result.
 pub(crate) fn restart_or_exit(failure: Option<Failure>) -> Result<()> {
     let Some(Failure { reason, is_repairable }) = failure else { return Ok(()) };
     if is_repairable {

@@ -161,8 +161,8 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     restart_or_exit(failure)
 }
 
-/// Retries `connect` until PD answers. Returns `None` if a stop signal arrives first, and fails if a member runs an
-/// incompatible release.
+/// Retries `connect` until PD answers. Returns `None` if a stop signal arrives first, and fails if a member
+/// runs an incompatible release.
 async fn wait_for_pd<T, E: std::fmt::Display>(
     endpoints: &[String],
     status: &[std::net::TcpListener],
@@ -228,8 +228,9 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     Ok(())
 }
 
-/// Returns the address at which other SQL servers can reach the status port, which is bound to `bound`. A host name
-/// in the `flag` is kept, because certificates may name it. A wildcard becomes the address from which PD is reached.
+/// Returns the address at which other SQL servers can reach the status port, which is bound to `bound`. A
+/// host name in the `flag` is kept, because certificates may name it. A wildcard becomes the address from
+/// which PD is reached.
 fn advertised_status_addr(flag: Option<&str>, bound: SocketAddr, pd_endpoints: &[String]) -> String {
     let outgoing = pd_endpoints.iter().find_map(|endpoint| source_ip(endpoint));
     let host = match (flag.and_then(|flag| flag.rsplit_once(':')), outgoing) {

@@ -1,7 +1,8 @@
 //! The stamp of a data directory: a file that names the release which its cluster has enabled.
 //!
-//! An older release reads it before any other file, so that it changes nothing, and cannot take a new format for damage
-//! and repair it. A directory without a stamp is still refused by the cluster. Release 0.5 needs none, and writes none.
+//! An older release reads it before any other file, so that it changes nothing, and cannot take a new format
+//! for damage and repair it. A directory without a stamp is still refused by the cluster. Release 0.5 needs
+//! none, and writes none.
 
 use std::fs::File;
 use std::io::Write;
@@ -91,7 +92,8 @@ async fn ask_pd(endpoints: Vec<String>) -> Option<Release> {
     None
 }
 
-/// Waits until a running member finds that a later release has been enabled, which can happen just as it starts.
+/// Waits until a running member finds that a later release has been enabled, which can happen just as it
+/// starts.
 pub(crate) async fn outdated(pd: Arc<PdService>) -> Error {
     loop {
         if let Err(error) = pd.check_own_release() {

@@ -1,14 +1,16 @@
 //! The listeners of the status port.
 //!
-//! Up to release 0.5 the default was [`FORMER_DEFAULT`], which browsers refuse. Load balancers still probe it and firewalls
-//! admit it, so unless a port is configured, a cluster that was created before 0.6 listens there too, for good.
+//! Up to release 0.5 the default was [`FORMER_DEFAULT`], which browsers refuse. Load balancers still probe it
+//! and firewalls admit it, so unless a port is configured, a cluster that was created before 0.6 listens
+//! there too, for good.
 //!
 //! | Process | Opens the former default |
 //! |---|---|
 //! | Node or playground whose data directory is from before 0.6 | At the start |
 //! | Any other node, and a separate SQL server | Once the catalog shows that the cluster is from before 0.6 |
 //!
-//! Such a process gives the former default to the other SQL servers, and runs as long as one of the two ports is free.
+//! Such a process gives the former default to the other SQL servers, and runs as long as one of the two ports
+//! is free.
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
@@ -26,11 +28,13 @@ use crate::waiting;
 const FORMER_DEFAULT: u16 = 10080;
 /// The release that moved the default.
 const MOVED_IN: Release = Release(0, 6, 0);
-/// An empty file in each data directory of a node or playground that was created with that release or a later one.
+/// An empty file in each data directory of a node or playground that was created with that release or a later
+/// one.
 const MARKER_FILE: &str = "CREATED-SINCE-0.6";
 const SERVICE: &str = "HTTP status";
 
-/// Marks the data directory of a node or playground if it has no data yet, and returns whether it is from before 0.6.
+/// Marks the data directory of a node or playground if it has no data yet, and returns whether it is from
+/// before 0.6.
 pub(crate) fn is_old_directory(dir: &Path) -> Result<bool> {
     let marker = dir.join(MARKER_FILE);
     if marker.exists() {
@@ -89,8 +93,8 @@ impl StatusListeners {
         address_of(&self.0[self.0.len() - 1])
     }
 
-    /// Also listens on the former default if the cluster is from before 0.6. Returns `None` if a stop signal arrives
-    /// before the catalog can be read.
+    /// Also listens on the former default if the cluster is from before 0.6. Returns `None` if a stop signal
+    /// arrives before the catalog can be read.
     pub(crate) async fn follow_cluster(
         mut self,
         client: &Client,

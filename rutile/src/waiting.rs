@@ -18,7 +18,8 @@ use rutile_base::signals::StopSignals;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between log messages.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
-/// Time that a SQL server gets after a stop signal to finish its start, so that it can stop in an orderly way.
+/// Time that a SQL server gets after a stop signal to finish its start, so that it can stop in an orderly
+/// way.
 const START_GRACE: Duration = Duration::from_secs(5);
 
 /// Publishes why a process is still waiting. Cheap to clone.
@@ -41,7 +42,8 @@ impl WaitReporter {
     }
 }
 
-/// Runs `work`, and serves `/status` on `status` in the meantime. Returns `None` if a stop signal arrives first.
+/// Runs `work`, and serves `/status` on `status` in the meantime. Returns `None` if a stop signal arrives
+/// first.
 ///
 /// # Errors
 ///
@@ -84,8 +86,9 @@ pub async fn until<T, E: std::fmt::Display>(
     during(dependency, status, signals, retry).await
 }
 
-/// Runs the `start` of a SQL server, during which its `client` waits for a PD leader instead of failing. Returns `None` if the
-/// start is abandoned after a stop signal. Otherwise the caller's own [`StopSignals`] still reports that signal.
+/// Runs the `start` of a SQL server, during which its `client` waits for a PD leader instead of failing.
+/// Returns `None` if the start is abandoned after a stop signal. Otherwise the caller's own [`StopSignals`]
+/// still reports that signal.
 ///
 /// # Errors
 ///

@@ -307,8 +307,8 @@ async fn run_records(
     outcome
 }
 
-/// Checks one file against a new TiKV stand-in that splits every table into several regions. Returns the number
-/// of splits. A file with the line `# Not supported on TiKV.` is skipped.
+/// Checks one file against a new TiKV stand-in that splits every table into several regions. Returns the
+/// number of splits. A file with the line `# Not supported on TiKV.` is skipped.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! Runs every `.slt` case and the fuzzers against a playground with one store, and selected cases on a cluster.
+//! Runs every `.slt` case and the fuzzers against a playground with one store, and selected cases on a
+//! cluster.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -97,8 +98,8 @@ async fn cluster_runs_cases() -> Result<()> {
     Ok(())
 }
 
-/// Runs cases against the TiKV stand-in, with every table split into several regions. `SLT_TIKV_FILTER` selects
-/// the files whose path contains it instead of the short default selection.
+/// Runs cases against the TiKV stand-in, with every table split into several regions. `SLT_TIKV_FILTER`
+/// selects the files whose path contains it instead of the short default selection.
 #[tokio::test]
 async fn cases_against_tikv() -> Result<()> {
     let selection = [
@@ -143,8 +144,8 @@ fn recorded_schedules() -> Result<Vec<RecordedSchedule>> {
     Ok(schedules)
 }
 
-/// Replays schedules that were recorded on MySQL. None may be cut short by another deadlock victim, except where its
-/// title says so.
+/// Replays schedules that were recorded on MySQL. None may be cut short by another deadlock victim, except
+/// where its title says so.
 async fn replay_all(addresses: &[(String, u16)], schedules: &[RecordedSchedule]) -> Result<()> {
     let mut server = Server::connect(addresses, Engine::Rutile).await?;
     let mut failures = Vec::new();
@@ -225,8 +226,8 @@ async fn fast_paths_agree_with_general_paths() -> Result<()> {
 }
 
 /// Variants of the statements in a few files neither harm the server nor depend on how they are executed. The
-/// files are fixed, so that a new case does not change the statements. Delays are left to `make fuzz-sql`, because
-/// other tests share the CPUs. Only the last round is hostile.
+/// files are fixed, so that a new case does not change the statements. Delays are left to `make fuzz-sql`,
+/// because other tests share the CPUs. Only the last round is hostile.
 #[tokio::test]
 async fn server_survives_mutated_statements() -> Result<()> {
     let files = [

@@ -1,8 +1,8 @@
 //! A proxy in front of a store that holds selected commits until the test lets them through.
 //!
-//! The proxy holds the prewrite of a transaction before the store sees it. The sending server then waits between
-//! two of its commits, while all other requests pass. This stops a schema change at any of its stages without help
-//! from the server, so the proxy also works with the executable of an earlier release.
+//! The proxy holds the prewrite of a transaction before the store sees it. The sending server then waits
+//! between two of its commits, while all other requests pass. This stops a schema change at any of its stages
+//! without help from the server, so the proxy also works with the executable of an earlier release.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,7 +37,8 @@ struct State {
     /// Whether `Commit` requests are held instead of prewrites.
     holds_second_phase: bool,
     watcher: Option<(KeyMatcher, mpsc::UnboundedSender<HeldCommit>)>,
-    /// The transactions that have been held, by start timestamp. Closing the semaphore lets all their prewrites through.
+    /// The transactions that have been held, by start timestamp. Closing the semaphore lets all their
+    /// prewrites through.
     held: HashMap<u64, Arc<Semaphore>>,
 }
 
@@ -68,8 +69,8 @@ impl CommitGate {
         Ok(gate)
     }
 
-    /// Holds every commit that writes a matching key, and returns them in the order of their arrival. This ends when the
-    /// receiver is dropped.
+    /// Holds every commit that writes a matching key, and returns them in the order of their arrival. This
+    /// ends when the receiver is dropped.
     #[must_use]
     pub fn hold(&self, matches: KeyMatcher) -> mpsc::UnboundedReceiver<HeldCommit> {
         let (sender, receiver) = mpsc::unbounded();
@@ -77,7 +78,8 @@ impl CommitGate {
         receiver
     }
 
-    /// Like [`CommitGate::hold`], but lets the prewrites through, and holds the request that commits a matching key.
+    /// Like [`CommitGate::hold`], but lets the prewrites through, and holds the request that commits a
+    /// matching key.
     #[must_use]
     pub fn hold_second_phase(&self, matches: KeyMatcher) -> mpsc::UnboundedReceiver<HeldCommit> {
         let (sender, receiver) = mpsc::unbounded();

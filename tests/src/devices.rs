@@ -1,5 +1,5 @@
-//! Simulated devices: an `LD_PRELOAD` library, `devices.c`, that gives one process a wrong clock, a bad disk or a
-//! one-way partition, without root.
+//! Simulated devices: an `LD_PRELOAD` library, `devices.c`, that gives one process a wrong clock, a bad disk
+//! or a one-way partition, without root.
 //!
 //! The library maps a file of 64-bit slots, so a change reaches all threads at once, and outlasts a restart.
 

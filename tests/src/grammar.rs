@@ -1,7 +1,7 @@
 //! Seeded generation of text from a grammar.
 //!
-//! A line `name:` starts a rule. The indented lines after it are its alternatives, which ` | ` separates too. In an
-//! alternative, `$name` stands for the text of a rule. Lines that start with `#` are comments.
+//! A line `name:` starts a rule. The indented lines after it are its alternatives, which ` | ` separates too.
+//! In an alternative, `$name` stands for the text of a rule. Lines that start with `#` are comments.
 
 use std::collections::HashMap;
 

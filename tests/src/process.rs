@@ -79,8 +79,8 @@ impl ServerProcess {
         Ok(process)
     }
 
-    /// Makes its next starts use the [simulated devices](crate::devices) of `library`. The disk holds `data_dir`,
-    /// whose parent must exist.
+    /// Makes its next starts use the [simulated devices](crate::devices) of `library`. The disk holds
+    /// `data_dir`, whose parent must exist.
     pub fn use_devices(&mut self, library: &Path, data_dir: &Path) {
         let parent = data_dir.parent().and_then(|parent| parent.canonicalize().ok());
         let data_dir =

@@ -169,8 +169,8 @@ impl FailoverClient {
         self.run::<mysql_async::Row>(statement, params).await.map(|(_, affected)| affected)
     }
 
-    /// Ends a transaction whose statements, from `BEGIN` on, had the result `work`: commits it if they succeeded,
-    /// and otherwise rolls it back.
+    /// Ends a transaction whose statements, from `BEGIN` on, had the result `work`: commits it if they
+    /// succeeded, and otherwise rolls it back.
     ///
     /// # Errors
     ///

@@ -44,7 +44,8 @@ pub fn run(command: &mut Command) -> Result<String> {
 ///
 /// Fails if Maven or `javac` fails.
 pub fn build_java(project: &str, source: &str, target: &Path) -> Result<String> {
-    // Maven does not lock its local repository against concurrent builds, which may be in other test processes.
+    // Maven does not lock its local repository against concurrent builds, which may be in other test
+    // processes.
     let maven = std::fs::File::open(clients_dir())?;
     maven.lock()?;
     let project = clients_dir().join(project);

@@ -1,7 +1,7 @@
 //! Threads for background work: index backfill, writing SST files and collecting statistics.
 //!
-//! They take their turns from the [CPU scheduler](crate::cpu) as one group, so they yield to short statements, and run at
-//! full speed when there are none.
+//! They take their turns from the [CPU scheduler](crate::cpu) as one group, so they yield to short
+//! statements, and run at full speed when there are none.
 #![allow(unsafe_code)]
 
 use std::sync::LazyLock;
@@ -82,8 +82,8 @@ pub fn lower_priority() {
     let _ = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
 }
 
-/// Blocks a background thread until its next turn, if it has used up the last. The work of [`run`] calls this every few
-/// milliseconds.
+/// Blocks a background thread until its next turn, if it has used up the last. The work of [`run`] calls this
+/// every few milliseconds.
 pub fn throttle() {
     cpu::pace();
 }
@@ -113,8 +113,9 @@ pub fn has_idle_cpu() -> bool {
     has_idle_time
 }
 
-/// Runs speculative work that [`has_idle_cpu`] has allowed. Its CPU time counts as idle, or it would stop itself on a
-/// small machine. The time for which it waits is deducted, so it gains nothing while it shares a CPU.
+/// Runs speculative work that [`has_idle_cpu`] has allowed. Its CPU time counts as idle, or it would stop
+/// itself on a small machine. The time for which it waits is deducted, so it gains nothing while it shares a
+/// CPU.
 pub fn use_idle_cpu<T>(work: impl FnOnce() -> T) -> T {
     let start = Instant::now();
     let (result, used) = cpu::measure(work);

@@ -1,13 +1,14 @@
 //! Checkpoints in long computations: planning, and the evaluation of functions.
 //!
-//! Code that loops or recurses over input of unbounded size calls [`checkpoint`]. Every few thousand steps, and
-//! after every mebibyte that the thread has allocated:
+//! Code that loops or recurses over input of unbounded size calls [`checkpoint`]. Every few thousand steps,
+//! and after every mebibyte that the thread has allocated:
 //!
-//! - Inside [`interruptible`], the computation stops if its statement has been killed, or if the memory that it
-//!   holds exceeds the memory quota. It stops by unwinding, like a cancelled query in rust-analyzer, so optimizer
-//!   rules and comparisons remain infallible functions. Do not leave shared state half-updated at a checkpoint.
-//! - Inside [`cpu::scheduled`], a task that has computed for too long hands its runtime worker over to another
-//!   thread, so that other connections keep running. Inside [`cpu::paced`], it waits for its turn.
+//! - Inside [`interruptible`], the computation stops if its statement has been killed, or if the memory that
+//!   it holds exceeds the memory quota. It stops by unwinding, like a cancelled query in rust-analyzer, so
+//!   optimizer rules and comparisons remain infallible functions. Do not leave shared state half-updated at a
+//!   checkpoint.
+//! - Inside [`cpu::scheduled`], a task that has computed for too long hands its runtime worker over to
+//!   another thread, so that other connections keep running. Inside [`cpu::paced`], it waits for its turn.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -17,8 +18,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::memory::{AllocationMeter, MemoryTracker, Reservation};
 use crate::{Error, cpu};
 
-/// Stack size of the threads that run statements. It fits the deepest syntax tree, expression and plan that the
-/// limits allow. Only the pages that are used consume memory.
+/// Stack size of the threads that run statements. It fits the deepest syntax tree, expression and plan that
+/// the limits allow. Only the pages that are used consume memory.
 pub const THREAD_STACK_BYTES: usize = 128 << 20;
 /// Number of bytes that can be copied or scanned in one step.
 pub const STEP_BYTES: usize = 32;
@@ -26,8 +27,8 @@ pub const STEP_BYTES: usize = 32;
 const CHECK_INTERVAL_STEPS: usize = 8192;
 /// Growth of the allocated memory between checks.
 const CHECK_INTERVAL_BYTES: usize = 1 << 20;
-/// Number of steps from which work without a further checkpoint may hold up other tasks, so that the worker is
-/// handed over before it starts.
+/// Number of steps from which work without a further checkpoint may hold up other tasks, so that the worker
+/// is handed over before it starts.
 const LONG_WORK_STEPS: usize = (8 << 20) / STEP_BYTES;
 /// Memory that a computation may hold without charging it, so that only huge statements depend on the quota.
 pub const UNCHARGED_BYTES_MAX: usize = 4 << 20;
@@ -109,8 +110,8 @@ pub fn interrupt(error: Error) {
     }
 }
 
-/// Runs `work` so that its checkpoints can stop it, and charge all that it has allocated to `memory` until it returns.
-/// A nested call is part of the outermost computation.
+/// Runs `work` so that its checkpoints can stop it, and charge all that it has allocated to `memory` until it
+/// returns. A nested call is part of the outermost computation.
 ///
 /// # Errors
 ///

@@ -1,8 +1,9 @@
 //! Cluster time: the Unix time on which a majority of the cluster's system clocks agree.
 //!
-//! A process keeps it on its monotonic clock, so a wrong system clock has no effect on it. Every comparison of two
-//! clocks is an interval, as in NTP: the other clock was read at some moment between a request and its response. A
-//! clock is corrected only by its distance from that interval, so a delay never causes a correction.
+//! A process keeps it on its monotonic clock, so a wrong system clock has no effect on it. Every comparison
+//! of two clocks is an interval, as in NTP: the other clock was read at some moment between a request and its
+//! response. A clock is corrected only by its distance from that interval, so a delay never causes a
+//! correction.
 //!
 //! See "Cluster time" in `docs/architecture/placement-driver.md`.
 
@@ -50,7 +51,8 @@ pub fn follow(reading: &Reading) {
     }
 }
 
-/// Returns how far the system clock is ahead of the cluster time, or `None` if this process follows no cluster.
+/// Returns how far the system clock is ahead of the cluster time, or `None` if this process follows no
+/// cluster.
 #[must_use]
 pub fn system_offset_us() -> Option<i64> {
     CLUSTER.get().map(|clock| Reading::local().offset_us(&clock.read()))
@@ -101,7 +103,8 @@ impl Reading {
         (self.unix_us + micros_between(self.received, now), self.unix_us + micros_between(self.sent, now) + 1)
     }
 
-    /// Returns how far the clock is at least ahead of another: negative if it is behind, and 0 if they may agree.
+    /// Returns how far the clock is at least ahead of another: negative if it is behind, and 0 if they may
+    /// agree.
     #[must_use]
     pub fn offset_us(&self, other: &Reading) -> i64 {
         let now = self.received.max(other.received);

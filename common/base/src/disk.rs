@@ -7,7 +7,8 @@ use std::path::Path;
 #[derive(Debug, Clone, Copy)]
 pub struct DiskSpace {
     pub total_bytes: u64,
-    /// The free space that an unprivileged process can use. It excludes the blocks that are reserved for root.
+    /// The free space that an unprivileged process can use. It excludes the blocks that are reserved for
+    /// root.
     pub available_bytes: u64,
 }
 

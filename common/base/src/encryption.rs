@@ -1,7 +1,8 @@
 //! The master key of the process.
 //!
-//! With one, [temporary files](crate::temp_file) are encrypted, logs are [redacted](crate::redact), and other processes
-//! can ask for the key's id and have it rotated. Data directories get the same key through their configurations.
+//! With one, [temporary files](crate::temp_file) are encrypted, logs are [redacted](crate::redact), and other
+//! processes can ask for the key's id and have it rotated. Data directories get the same key through their
+//! configurations.
 
 use std::sync::OnceLock;
 

@@ -38,7 +38,8 @@ pub fn now(code: u8) -> ! {
     unsafe { libc::_exit(i32::from(code)) }
 }
 
-/// Prints the reason, and replaces the process by a new run of the same command. Exits with status 1 if that fails.
+/// Prints the reason, and replaces the process by a new run of the same command. Exits with status 1 if that
+/// fails.
 pub(crate) fn restart(reason: &str) -> ! {
     let _ = std::io::stdout().flush();
     // The queue stays open for the error below.
@@ -54,19 +55,20 @@ pub(crate) fn restart(reason: &str) -> ! {
     with_error(&format!("{reason}; start the process again, because it could not restart itself: {error}"))
 }
 
-/// Keeps all open files but the standard streams from the next program. The stores' Raft logs are opened without
-/// `O_CLOEXEC`, and an inherited descriptor would keep the space of a deleted file.
+/// Keeps all open files but the standard streams from the next program. The stores' Raft logs are opened
+/// without `O_CLOEXEC`, and an inherited descriptor would keep the space of a deleted file.
 fn close_files_on_exec() {
     let entries = std::fs::read_dir("/dev/fd").into_iter().flatten().flatten();
     let descriptors = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
     for descriptor in descriptors.filter(|descriptor| *descriptor > libc::STDERR_FILENO) {
-        // SAFETY: The call takes no pointers and closes nothing. It fails if the descriptor is no longer open.
+        // SAFETY: The call takes no pointers and closes nothing. It fails if the descriptor is no longer
+        // open.
         let _ = unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
     }
 }
 
-/// The signal that a launcher has requested for its own death. It belongs to the main thread, so a restart from another
-/// one would lose it.
+/// The signal that a launcher has requested for its own death. It belongs to the main thread, so a restart
+/// from another one would lose it.
 #[cfg(target_os = "linux")]
 pub(crate) mod parent_death_signal {
     use std::sync::atomic::{AtomicI32, Ordering};

@@ -1,8 +1,9 @@
 //! Fail points of the ordinary executable, for tests of whole processes.
 //!
-//! They are armed if `RUTILE_FAULT_FILE` names a file. Each of its lines is an active fault, and it is read again
-//! every 50 ms. The fault `panic:NAME` makes the [supervised](crate::supervisor) part of that name panic. The names of
-//! the parts that have started are appended to a file of the same name with the suffix `.parts`.
+//! They are armed if `RUTILE_FAULT_FILE` names a file. Each of its lines is an active fault, and it is read
+//! again every 50 ms. The fault `panic:NAME` makes the [supervised](crate::supervisor) part of that name
+//! panic. The names of the parts that have started are appended to a file of the same name with the suffix
+//! `.parts`.
 //!
 //! An unarmed fail point costs one atomic load.
 
@@ -56,7 +57,8 @@ pub fn is_active(fault: &str) -> bool {
     FAULTS.get().is_some_and(|faults| faults.active.lock().lines().any(|line| line == fault))
 }
 
-/// Panics if the fault `panic:{name}` is active. The panic hook does not run, so that a log shows only real panics.
+/// Panics if the fault `panic:{name}` is active. The panic hook does not run, so that a log shows only real
+/// panics.
 pub fn panic_point(name: &str) {
     if is_armed() && is_active(&format!("panic:{name}")) {
         std::panic::resume_unwind(Box::new("injected panic"));

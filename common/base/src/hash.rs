@@ -1,7 +1,8 @@
 //! Hashing of integers that gives the same result in every process and release.
 
-/// Mixes the bits of `value` with the finalizer of SplitMix64. It is a bijection, and also spreads numbers with a regular
-/// distance. It must not change, because servers of different releases rely on each other's results.
+/// Mixes the bits of `value` with the finalizer of SplitMix64. It is a bijection, and also spreads numbers
+/// with a regular distance. It must not change, because servers of different releases rely on each other's
+/// results.
 #[inline]
 #[must_use]
 pub fn mix(mut value: u64) -> u64 {

@@ -1,7 +1,8 @@
 //! Redaction of user data in logs, which is on in a process with a [master key](crate::encryption).
 //!
-//! Errors show values in quotes, and keys in hexadecimal or as lists of bytes. The log's formatter removes these forms
-//! from all fields. A text that can show user data in any other form must be logged as [`UserData`].
+//! Errors show values in quotes, and keys in hexadecimal or as lists of bytes. The log's formatter removes
+//! these forms from all fields. A text that can show user data in any other form must be logged as
+//! [`UserData`].
 
 use std::fmt;
 
@@ -22,8 +23,8 @@ impl<T: fmt::Display> fmt::Display for UserData<T> {
     }
 }
 
-/// Returns `text` without keys, and without anything after its first quote. The closing quote cannot be recognized,
-/// because a value may contain quotes or be cut short.
+/// Returns `text` without keys, and without anything after its first quote. The closing quote cannot be
+/// recognized, because a value may contain quotes or be cut short.
 #[must_use]
 pub fn without_values(text: &str) -> String {
     let is_apostrophe = |at: usize| {

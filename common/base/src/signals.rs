@@ -17,7 +17,8 @@ pub enum StopMode {
     Quick,
 }
 
-/// Listens for SIGINT (Ctrl-C), SIGTERM and SIGHUP. If the process was started to ignore SIGHUP, as by `nohup`, it still does.
+/// Listens for SIGINT (Ctrl-C), SIGTERM and SIGHUP. If the process was started to ignore SIGHUP, as by
+/// `nohup`, it still does.
 pub struct StopSignals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
@@ -63,7 +64,8 @@ impl StopSignals {
 }
 
 fn is_ignored(kind: SignalKind) -> bool {
-    // SAFETY: A `sigaction` of zeros is valid. Without a new action, the call only writes the current one into it.
+    // SAFETY: A `sigaction` of zeros is valid. Without a new action, the call only writes the current one
+    // into it.
     unsafe {
         let mut current: libc::sigaction = std::mem::zeroed();
         libc::sigaction(kind.as_raw_value(), std::ptr::null(), &raw mut current) == 0

@@ -1,8 +1,8 @@
 //! Spill files: temporary files for data that does not fit in memory, with one quota for the process.
 //!
-//! The files have no names, so they disappear when they are dropped and when the process dies. They are never synced and
-//! have no checksums. All calls block, as a rule only for as long as a copy to or from the page cache takes. Each file
-//! holds a descriptor, so a user with many runs keeps them in one file.
+//! The files have no names, so they disappear when they are dropped and when the process dies. They are never
+//! synced and have no checksums. All calls block, as a rule only for as long as a copy to or from the page
+//! cache takes. Each file holds a descriptor, so a user with many runs keeps them in one file.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,9 +21,9 @@ const FREE_CHECK_BYTES: u64 = 8 << 20;
 
 static SPACE: OnceLock<Arc<Space>> = OnceLock::new();
 
-/// Sets the directory and the quota of all spill files. Without a quota, they may take half of the space that would be
-/// free without them. Only the first call counts, and only before the first file is created; without it, the files are
-/// in the system's temporary directory.
+/// Sets the directory and the quota of all spill files. Without a quota, they may take half of the space that
+/// would be free without them. Only the first call counts, and only before the first file is created; without
+/// it, the files are in the system's temporary directory.
 pub fn configure(dir: PathBuf, limit_bytes: Option<u64>) {
     SPACE.get_or_init(|| Space::new(dir, limit_bytes));
 }
@@ -73,8 +73,8 @@ impl Space {
     }
 }
 
-/// Returns true if the disk can afford spill files of `used_bytes`. Unless a quota says otherwise, as much must stay free,
-/// so that a store on the same disk has room for the transactions that were spilled.
+/// Returns true if the disk can afford spill files of `used_bytes`. Unless a quota says otherwise, as much
+/// must stay free, so that a store on the same disk has room for the transactions that were spilled.
 fn has_room(free_bytes: u64, used_bytes: u64, has_quota: bool) -> bool {
     free_bytes >= FREE_BYTES_MIN && (has_quota || free_bytes >= used_bytes)
 }
@@ -111,7 +111,8 @@ impl SpillFile {
     ///
     /// # Errors
     ///
-    /// Returns an error that satisfies [`is_full`], or the operating system's error. The length is then unchanged.
+    /// Returns an error that satisfies [`is_full`], or the operating system's error. The length is then
+    /// unchanged.
     pub fn append(&self, bytes: &[u8]) -> io::Result<u64> {
         let _writing = self.writing.lock();
         let offset = self.len();

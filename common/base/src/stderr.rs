@@ -1,8 +1,9 @@
-//! A queue in front of standard error, so that a log on a hung disk or a full pipe blocks no thread of a server.
+//! A queue in front of standard error, so that a log on a hung disk or a full pipe blocks no thread of a
+//! server.
 //!
 //! A thread writes the queued lines. While the queue is full, further lines are dropped and counted. Every
-//! [exit](crate::exit) waits a limited time for the queue to drain. Until [`start`] is called, lines are written
-//! directly. Errors are ignored, because there is nowhere to report them.
+//! [exit](crate::exit) waits a limited time for the queue to drain. Until [`start`] is called, lines are
+//! written directly. Errors are ignored, because there is nowhere to report them.
 
 use std::io::Write;
 use std::sync::OnceLock;

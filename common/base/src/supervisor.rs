@@ -1,11 +1,12 @@
 //! Supervision of the threads and tasks without which a server cannot work.
 //!
-//! When one of these *parts* panics or gives up, the process exits at once with status 1, and its service manager
-//! starts it again. There is no orderly shutdown: it would wait for the dead part, and the rest of the cluster handles
-//! a crash well. A part returns only when its work is done or it is stopped. Otherwise it calls [`fail`].
+//! When one of these *parts* panics or gives up, the process exits at once with status 1, and its service
+//! manager starts it again. There is no orderly shutdown: it would wait for the dead part, and the rest of
+//! the cluster handles a crash well. A part returns only when its work is done or it is stopped. Otherwise it
+//! calls [`fail`].
 //!
-//! Work that moves with a leadership catches the panics of each round itself, so that one bad input does not end one
-//! leader after another.
+//! Work that moves with a leadership catches the panics of each round itself, so that one bad input does not
+//! end one leader after another.
 //!
 //! A part that finds damage which the next start repairs calls [`restart`], which needs no service manager.
 
@@ -22,8 +23,8 @@ static IS_INSTALLED: AtomicBool = AtomicBool::new(false);
 /// Whether a stop signal has arrived.
 static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
-/// Makes failures end the process, and arms the [fail points](faults) if they are configured. Tests that run servers in
-/// their own process do not call it.
+/// Makes failures end the process, and arms the [fail points](faults) if they are configured. Tests that run
+/// servers in their own process do not call it.
 pub fn install() {
     faults::arm();
     #[cfg(target_os = "linux")]
@@ -43,9 +44,9 @@ pub fn fail(reason: &str) {
     }
 }
 
-/// Prints the reason, and replaces the process by a new run of the same command, with the same process id. As in a
-/// crash, nothing is shut down. After a stop signal, it exits like [`fail`] instead. Returns only if the supervisor is
-/// not installed.
+/// Prints the reason, and replaces the process by a new run of the same command, with the same process id. As
+/// in a crash, nothing is shut down. After a stop signal, it exits like [`fail`] instead. Returns only if the
+/// supervisor is not installed.
 pub fn restart(reason: &str) {
     if IS_INSTALLED.load(Ordering::SeqCst) && !IS_STOPPING.load(Ordering::SeqCst) {
         exit::restart(reason);

@@ -10,8 +10,8 @@ pub fn memory_bytes() -> usize {
     limits.iter().filter_map(|file| read(file)).filter_map(number).fold(total, usize::min)
 }
 
-/// Returns the resident memory of this process, including the pages of its executable. It is 0 if the operating system
-/// does not report it.
+/// Returns the resident memory of this process, including the pages of its executable. It is 0 if the
+/// operating system does not report it.
 #[must_use]
 pub fn resident_bytes() -> usize {
     field_bytes("/proc/self/status", "VmRSS:").unwrap_or(0)

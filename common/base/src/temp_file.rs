@@ -1,6 +1,7 @@
 //! Temporary files without names. All temporary user data goes through [`TempFile`].
 //!
-//! In a process with a [master key](crate::encryption), each file is encrypted with a key that exists only in memory.
+//! In a process with a [master key](crate::encryption), each file is encrypted with a key that exists only in
+//! memory.
 
 use std::fs::File;
 use std::io;
@@ -50,7 +51,8 @@ impl TempFile {
     ///
     /// # Errors
     ///
-    /// Returns the operating system's error. An encrypted file then refuses further writes, but can still be read.
+    /// Returns the operating system's error. An encrypted file then refuses further writes, but can still be
+    /// read.
     pub fn write_all_at(&self, bytes: &[u8], mut offset: u64) -> io::Result<()> {
         let Some(cipher) = &self.cipher else { return self.file.write_all_at(bytes, offset) };
         if self.has_failed.load(Ordering::Relaxed) {
@@ -84,7 +86,8 @@ impl TempFile {
     }
 }
 
-/// Creates a deleted file that stays open, so that a test finds it in `/proc` under the name of its creator's source file.
+/// Creates a deleted file that stays open, so that a test finds it in `/proc` under the name of its creator's
+/// source file.
 fn create_kept(dir: &Path, creator: &Location<'_>) -> io::Result<File> {
     let file =
         tempfile::Builder::new().prefix(&creator.file().replace('/', "-")).tempfile_in(dir)?.into_file();

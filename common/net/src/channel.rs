@@ -10,7 +10,8 @@ use tower::service_fn;
 use crate::dial::{Stream, secure, url};
 use crate::relay;
 
-/// The product in the user agent of this process's gRPC requests. Release 0.5.0 refuses internal requests without one.
+/// The product in the user agent of this process's gRPC requests. Release 0.5.0 refuses internal requests
+/// without one.
 const USER_AGENT: &str = concat!("rutile/", env!("CARGO_PKG_VERSION"));
 
 /// Creates a gRPC endpoint, to be connected with [`Dial`]. Its requests name this binary's release.

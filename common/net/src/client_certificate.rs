@@ -1,11 +1,12 @@
 //! Client certificates of MySQL accounts (`REQUIRE X509`, `SUBJECT`, `ISSUER` and `CIPHER`).
 //!
-//! They are checked in two steps. The handshake proves only that the client has the key of the certificate that it
-//! presents. The login verifies the certificate, if its account requires one. A certificate of an unknown CA therefore
-//! does not keep a client from the other accounts, and COM_CHANGE_USER uses the current time and CAs.
+//! They are checked in two steps. The handshake proves only that the client has the key of the certificate
+//! that it presents. The login verifies the certificate, if its account requires one. A certificate of an
+//! unknown CA therefore does not keep a client from the other accounts, and COM_CHANGE_USER uses the current
+//! time and CAs.
 //!
-//! Anybody can send a certificate, so the work on an unverified certificate is linear in its size: [`parse`] leaves its
-//! extensions undecoded, and its names are formatted only after it has been verified.
+//! Anybody can send a certificate, so the work on an unverified certificate is linear in its size: [`parse`]
+//! leaves its extensions undecoded, and its names are formatted only after it has been verified.
 //!
 //! Names and ciphers are spelled as by OpenSSL, so that the accounts of a MySQL server keep matching.
 
@@ -153,8 +154,8 @@ fn can_issue(authority: &[u8], now: UnixTime) -> bool {
     is_authority && is_valid_at(&authority, now)
 }
 
-/// Returns whether a CA without name constraints has directly issued a certificate of X.509 version 1. The commands in
-/// MySQL's manual create such certificates, and webpki refuses them.
+/// Returns whether a CA without name constraints has directly issued a certificate of X.509 version 1. The
+/// commands in MySQL's manual create such certificates, and webpki refuses them.
 fn has_issued_version_1(authority: &[u8], certificate: &X509Certificate<'_>) -> bool {
     let Some(authority) = parse(authority) else { return false };
     let has_name_constraints =
@@ -207,8 +208,8 @@ fn cipher_name(suite: &str) -> String {
     name.replace("POLY1305_SHA256", "POLY1305").replace('_', "-")
 }
 
-/// Returns a verifier that asks for an optional certificate, and checks only that the client has its key. `hints` are the
-/// CAs whose certificates a client should offer; none means any.
+/// Returns a verifier that asks for an optional certificate, and checks only that the client has its key.
+/// `hints` are the CAs whose certificates a client should offer; none means any.
 #[must_use]
 pub fn deferred_verifier(hints: Vec<DistinguishedName>) -> Arc<dyn ClientCertVerifier> {
     Arc::new(DeferredVerifier { hints, algorithms: algorithms() })
@@ -287,8 +288,8 @@ mod tests {
 
     use super::*;
 
-    /// A CA, a certificate of version 1 that it has issued, and four variants of the CA: with another key, with `CA:FALSE`,
-    /// with name constraints, and with an earlier expiry than that certificate.
+    /// A CA, a certificate of version 1 that it has issued, and four variants of the CA: with another key,
+    /// with `CA:FALSE`, with name constraints, and with an earlier expiry than that certificate.
     const CERTIFICATES: &[u8] = include_bytes!("testdata/version_1.pem");
 
     #[test]

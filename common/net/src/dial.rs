@@ -52,8 +52,8 @@ pub(crate) async fn secure<S: Stream + 'static>(
     Ok(Box::new(connector.with_alpn(vec![protocol.to_vec()]).connect(name, stream).await?))
 }
 
-/// Returns the message of the innermost error source. tonic's own message is only "transport error". A message
-/// that indicates a protocol mismatch gets a hint.
+/// Returns the message of the innermost error source. tonic's own message is only "transport error". A
+/// message that indicates a protocol mismatch gets a hint.
 #[must_use]
 pub fn root_cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| with_hint(error.to_string()), root_cause)

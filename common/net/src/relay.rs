@@ -1,11 +1,12 @@
-//! Relays, through which a node bypasses a broken link to another node. See "Toward a Generic Fault Tolerance Technique for
-//! Partial Network Partitioning" (OSDI 2020).
+//! Relays, through which a node bypasses a broken link to another node. See "Toward a Generic Fault Tolerance
+//! Technique for Partial Network Partitioning" (OSDI 2020).
 //!
-//! A connection takes the current route to its address without waiting, and starts a check of that address in the
-//! background. When the route changes, its connections fail, and their owners reconnect as after any other failure.
+//! A connection takes the current route to its address without waiting, and starts a check of that address in
+//! the background. When the route changes, its connections fail, and their owners reconnect as after any
+//! other failure.
 //!
-//! No timeout alone selects a relay. Requests through it must overtake a direct one, which they cannot do if the target is
-//! down or merely slow.
+//! No timeout alone selects a relay. Requests through it must overtake a direct one, which they cannot do if
+//! the target is down or merely slow.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
@@ -73,8 +74,8 @@ struct Route {
     connections: Vec<oneshot::Sender<()>>,
 }
 
-/// Makes the gRPC connections that this process opens from now on bypass broken links. `relays` returns the addresses that
-/// serve [`router`], and the checks run on `runtime`. Only the first call has an effect.
+/// Makes the gRPC connections that this process opens from now on bypass broken links. `relays` returns the
+/// addresses that serve [`router`], and the checks run on `runtime`. Only the first call has an effect.
 pub fn enable(runtime: Handle, relays: impl Fn() -> Vec<String> + Send + Sync + 'static) {
     let _ = ROUTES.set(Routes {
         runtime,
@@ -177,7 +178,8 @@ impl Routes {
         let mut routes = self.by_address.lock();
         let route = Route { relay: Some(relay.to_owned()), is_checked: true, connections: Vec::new() };
         routes.insert(address.to_owned(), route);
-        // The other ports of that machine are probably cut off too, and their connections may take longer to notice.
+        // The other ports of that machine are probably cut off too, and their connections may take longer to
+        // notice.
         for (other, route) in routes.iter_mut() {
             self.start_check(other, route);
         }
@@ -280,7 +282,8 @@ async fn serve_tunnel(Extension(RemoteAddr(caller)): Extension<RemoteAddr>, requ
     (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 
-/// Connects to `address` if a Rutile process answers there, so that a relay gives no access to other services.
+/// Connects to `address` if a Rutile process answers there, so that a relay gives no access to other
+/// services.
 async fn open_target(address: &str, caller: SocketAddr) -> Option<TcpStream> {
     let stream = open_tcp(address).await.ok()?;
     let target = stream.peer_addr().ok()?;

@@ -1,5 +1,5 @@
-//! Keeps the processes of [incompatible releases](Release::is_compatible) apart, and describes the [state of an
-//! upgrade](UpgradeState) between compatible ones.
+//! Keeps the processes of [incompatible releases](Release::is_compatible) apart, and describes the [state of
+//! an upgrade](UpgradeState) between compatible ones.
 //!
 //! A starting process asks the others for their release ([`check_processes`]).
 
@@ -22,8 +22,8 @@ pub struct UpgradeState {
 }
 
 impl UpgradeState {
-    /// PD's HTTP path for the state of its members and the stores. Posting a [`Release`] enables it unless one of them is
-    /// older, and returns the resulting state.
+    /// PD's HTTP path for the state of its members and the stores. Posting a [`Release`] enables it unless
+    /// one of them is older, and returns the resulting state.
     pub const PATH: &str = "/pd/api/v1/upgrade";
 
     /// Returns the release that finalizing would enable. It is the enabled one if no upgrade has begun.

@@ -4,7 +4,8 @@ use axum::Json;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-/// The ids of a process's master key before and after a rotation. They are equal if its source has no new key.
+/// The ids of a process's master key before and after a rotation. They are equal if its source has no new
+/// key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRotation {
     pub previous_id: String,
@@ -12,7 +13,8 @@ pub struct KeyRotation {
 }
 
 impl KeyRotation {
-    /// HTTP path that starts a rotation. The request carries no key, and a process without one answers `null`.
+    /// HTTP path that starts a rotation. The request carries no key, and a process without one answers
+    /// `null`.
     pub const PATH: &str = "/rotate-master-key";
 }
 

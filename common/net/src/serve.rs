@@ -1,7 +1,8 @@
 //! A server for gRPC and HTTP/1.1 on one port.
 //!
-//! A port that has used up its [share of the file descriptors](crate::descriptors) makes room for a new connection by
-//! closing the oldest one with the lowest [`Standing`]. Idle sockets therefore cannot keep callers out.
+//! A port that has used up its [share of the file descriptors](crate::descriptors) makes room for a new
+//! connection by closing the oldest one with the lowest [`Standing`]. Idle sockets therefore cannot keep
+//! callers out.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -78,8 +79,8 @@ enum Standing {
 /// The connections that may be closed to make room, by standing and number.
 type Evictable = Arc<Mutex<BTreeMap<(Standing, u64), AbortHandle>>>;
 
-/// Removes the oldest silent connection. If that is still young, and so may be in its handshake, the oldest anonymous one goes
-/// first. `newest` is the number of the last connection.
+/// Removes the oldest silent connection. If that is still young, and so may be in its handshake, the oldest
+/// anonymous one goes first. `newest` is the number of the last connection.
 fn take_victim(
     evictable: &mut BTreeMap<(Standing, u64), AbortHandle>,
     newest: u64,
@@ -119,7 +120,8 @@ impl Drop for Admission {
 
 /// Serves until `stop` completes. Dropping the future closes all connections immediately.
 /// `on_connection_count` is called with the number of open connections. Each request carries the caller's
-/// [`RemoteAddr`] and [`CertRole`] as extensions, and with [`ClientAuth::Deferred`] an `Option<Arc<TlsSession>>`.
+/// [`RemoteAddr`] and [`CertRole`] as extensions, and with [`ClientAuth::Deferred`] an
+/// `Option<Arc<TlsSession>>`.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
@@ -252,7 +254,8 @@ fn serve_connection(
                 if role < required {
                     Ok(denied_response(&request, role, required))
                 } else if !is_for_browsers && request.headers().contains_key(header::ORIGIN) {
-                    // Without certificates, any web page that an administrator opens could otherwise post to this port.
+                    // Without certificates, any web page that an administrator opens could otherwise post to
+                    // this port.
                     Ok((StatusCode::FORBIDDEN, "this port does not serve web pages' requests")
                         .into_response())
                 } else {

@@ -79,8 +79,8 @@ pub enum ClientAuth {
     Required,
     /// A certificate is optional, because some paths are public.
     Optional,
-    /// A certificate is optional and gives no role. A login may [verify](verify_client) it. Only certificates of the
-    /// cluster's CAs are requested, so that browsers prompt only the users who have one.
+    /// A certificate is optional and gives no role. A login may [verify](verify_client) it. Only certificates
+    /// of the cluster's CAs are requested, so that browsers prompt only the users who have one.
     Deferred,
 }
 
@@ -106,7 +106,8 @@ struct CertDir {
     identity: Arc<Identity>,
 }
 
-/// The time at which certificates must be valid. It is the cluster's, so that a wrong clock breaks no connection.
+/// The time at which certificates must be valid. It is the cluster's, so that a wrong clock breaks no
+/// connection.
 #[derive(Debug)]
 struct ClusterTime;
 
@@ -138,7 +139,8 @@ fn expires_s(certificate: &CertificateDer<'_>) -> u64 {
 }
 
 impl Identity {
-    /// Returns whether clients that connect to `host`, a DNS name or an IP address, accept the certificate's names.
+    /// Returns whether clients that connect to `host`, a DNS name or an IP address, accept the certificate's
+    /// names.
     #[must_use]
     pub fn covers(&self, host: &str) -> bool {
         let (Ok(certificate), Ok(name)) =

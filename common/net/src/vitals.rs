@@ -1,4 +1,5 @@
-//! The `/vitals` endpoint, through which a process reports its clock, limits, release, certificate expiry and health.
+//! The `/vitals` endpoint, through which a process reports its clock, limits, release, certificate expiry and
+//! health.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;

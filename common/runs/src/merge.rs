@@ -18,8 +18,8 @@ pub trait Source {
     fn next(&mut self) -> io::Result<()>;
 }
 
-/// Returns the *abbreviated key*: the 16 bytes after the first `prefix_len`, padded with zeros. Among keys that share
-/// their first `prefix_len` bytes, a smaller abbreviated key means a smaller key.
+/// Returns the *abbreviated key*: the 16 bytes after the first `prefix_len`, padded with zeros. Among keys
+/// that share their first `prefix_len` bytes, a smaller abbreviated key means a smaller key.
 #[inline]
 #[must_use]
 pub fn abbreviate_key(key: &[u8], prefix_len: usize) -> u128 {
@@ -70,8 +70,8 @@ impl<S: Source> Eq for Head<S> {}
 
 /// Visits the records of several sources in key order, without copying them.
 ///
-/// The merge is stable: records with equal keys come in the order in which their sources were added. A source is dropped
-/// as soon as it ends, which frees its file.
+/// The merge is stable: records with equal keys come in the order in which their sources were added. A source
+/// is dropped as soon as it ends, which frees its file.
 pub struct Merge<S> {
     prefix_len: usize,
     heap: BinaryHeap<Head<S>>,

@@ -1,8 +1,9 @@
 //! Sorted runs: immutable sequences of records, in memory or in a spill file. They resemble LevelDB's tables.
 //!
-//! Records are ordered by ascending key, and then by descending sequence number. They are stored in a tree of blocks
-//! with three levels: the root, which stays in memory, index blocks and data blocks. An entry of the upper two levels
-//! has the key and sequence number of the last record below it, and the offset and length of its child as its payload.
+//! Records are ordered by ascending key, and then by descending sequence number. They are stored in a tree of
+//! blocks with three levels: the root, which stays in memory, index blocks and data blocks. An entry of the
+//! upper two levels has the key and sequence number of the last record below it, and the offset and length of
+//! its child as its payload.
 //!
 //! ```text
 //! block = entry ... | offset of each entry, and of their end (u32) | CRC-32 (u32)
@@ -153,8 +154,9 @@ pub struct RunWriter {
 }
 
 impl RunWriter {
-    /// Creates a writer that closes a block once it has `block_bytes`. The run is appended to `file`, to which nothing else
-    /// may be written until the run is finished. Without a file, the run stays in memory and no call fails.
+    /// Creates a writer that closes a block once it has `block_bytes`. The run is appended to `file`, to
+    /// which nothing else may be written until the run is finished. Without a file, the run stays in memory
+    /// and no call fails.
     #[must_use]
     pub fn new(block_bytes: usize, file: Option<Arc<SpillFile>>) -> Self {
         let start = file.as_ref().map_or(0, |file| file.len());
@@ -168,8 +170,8 @@ impl RunWriter {
         }
     }
 
-    /// Adds a record, whose payload is what `payload` appends to a buffer. It does no I/O: a writer with a file must call
-    /// [`RunWriter::write_blocks`] after each record to bound its memory.
+    /// Adds a record, whose payload is what `payload` appends to a buffer. It does no I/O: a writer with a
+    /// file must call [`RunWriter::write_blocks`] after each record to bound its memory.
     pub fn add(&mut self, key: &[u8], seq: u64, payload: impl FnOnce(&mut Vec<u8>)) {
         self.blocks[DATA].add(key, seq, payload);
         if self.blocks[DATA].bytes.len() >= self.block_bytes {
@@ -177,7 +179,8 @@ impl RunWriter {
         }
     }
 
-    /// Makes the next record start a new block, so that a cursor does not load it together with the preceding records.
+    /// Makes the next record start a new block, so that a cursor does not load it together with the preceding
+    /// records.
     pub fn end_block(&mut self) {
         self.close(DATA);
         if self.blocks[INDEX].bytes.len() >= self.block_bytes {
@@ -312,8 +315,8 @@ impl Run {
         Cursor { run: Arc::clone(self), path, fills_cache: true }
     }
 
-    /// Returns a cursor at the first record, for one pass over the run. It holds one index block and one data block, and
-    /// adds nothing to the cache.
+    /// Returns a cursor at the first record, for one pass over the run. It holds one index block and one data
+    /// block, and adds nothing to the cache.
     ///
     /// # Errors
     ///
@@ -388,7 +391,8 @@ impl Cursor {
         self.block().slice_ref(part)
     }
 
-    /// Moves to the first record that has a larger key than `key`, or that key and a sequence number below `below`.
+    /// Moves to the first record that has a larger key than `key`, or that key and a sequence number below
+    /// `below`.
     ///
     /// # Errors
     ///

@@ -1,5 +1,5 @@
-//! The recent load of a region. A leader reports it after every window in which the region is hot, so a region whose
-//! reports have ceased is cold.
+//! The recent load of a region. A leader reports it after every window in which the region is hot, so a
+//! region whose reports have ceased is cold.
 
 use std::sync::Arc;
 

@@ -400,8 +400,8 @@ pub(crate) fn former_cluster_ids(state: &StateMachine) -> Vec<u64> {
     stored.as_chunks::<8>().0.iter().map(|id| u64::from_be_bytes(*id)).collect()
 }
 
-/// Adds to `batch` the changes that replace all region records. The first peer of each region is taken to be its
-/// leader until a heartbeat arrives.
+/// Adds to `batch` the changes that replace all region records. The first peer of each region is taken to be
+/// its leader until a heartbeat arrives.
 pub(crate) fn replace_regions(
     state: &StateMachine,
     mut batch: SystemBatch,

@@ -142,8 +142,8 @@ pub struct StoreTotals {
     pub weight: i64,
 }
 
-/// All regions, ordered by start key. Every update also maintains what the schedulers need, so that a scheduling
-/// round takes the same time for any number of regions.
+/// All regions, ordered by start key. Every update also maintains what the schedulers need, so that a
+/// scheduling round takes the same time for any number of regions.
 #[derive(Debug, Default)]
 pub struct RegionTree {
     by_start: BTreeMap<Bytes, Arc<RegionInfo>>,
@@ -199,7 +199,8 @@ impl RegionTree {
         self.load_bounds.contains(key)
     }
 
-    /// Iterates over all regions, starting at the `offset`th of an order that changes only when regions are removed.
+    /// Iterates over all regions, starting at the `offset`th of an order that changes only when regions are
+    /// removed.
     pub fn cycle_from(&self, offset: u64) -> impl Iterator<Item = &Arc<RegionInfo>> {
         let (before, after) = self.slots.split_at((offset % self.slots.len().max(1) as u64) as usize);
         after.iter().chain(before)

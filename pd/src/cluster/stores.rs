@@ -16,8 +16,8 @@ pub struct StoreInfo {
     pub stats: Option<StoreStats>,
     /// Time of the last heartbeat, in Unix milliseconds, or 0 if none has arrived since this leader started.
     pub last_heartbeat_ms: u64,
-    /// Time of the last heartbeat with a working disk, or of registration or loading if there was none, in Unix
-    /// milliseconds.
+    /// Time of the last heartbeat with a working disk, or of registration or loading if there was none, in
+    /// Unix milliseconds.
     pub last_seen_ms: u64,
 }
 

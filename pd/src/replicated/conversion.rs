@@ -1,6 +1,8 @@
-//! Offline encryption of the logs and snapshots in a data directory, including those that were retired or set aside.
+//! Offline encryption of the logs and snapshots in a data directory, including those that were retired or set
+//! aside.
 //!
-//! Each file is replaced atomically, and says itself whether it is sealed, so a conversion can be resumed anywhere.
+//! Each file is replaced atomically, and says itself whether it is sealed, so a conversion can be resumed
+//! anywhere.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,8 @@
 //! Waiting for space on a full disk.
 //!
-//! A write that fails for lack of space has promised nothing, so it is repeated. To the other members, a waiting member
-//! is a stalled one. A failed sync is never repeated on the same file, because the kernel may have dropped the pages.
+//! A write that fails for lack of space has promised nothing, so it is repeated. To the other members, a
+//! waiting member is a stalled one. A failed sync is never repeated on the same file, because the kernel may
+//! have dropped the pages.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -16,7 +17,8 @@ use crate::error::{Error, Result};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Repeats file operations while the disk is full. It starts out disabled, so that a start or a tool fails instead.
+/// Repeats file operations while the disk is full. It starts out disabled, so that a start or a tool fails
+/// instead.
 #[derive(Debug, Default)]
 pub struct DiskWait {
     is_enabled: AtomicBool,

@@ -30,8 +30,8 @@ impl LeaderLease {
         LeaderLease { base: Instant::now(), term, until_us }
     }
 
-    /// Renews the lease after a quorum acknowledged, in `term`, a heartbeat sent at `sent`. `election_timeout` is
-    /// the shortest among the members.
+    /// Renews the lease after a quorum acknowledged, in `term`, a heartbeat sent at `sent`.
+    /// `election_timeout` is the shortest among the members.
     pub fn renew(&self, term: u64, sent: Instant, election_timeout: Duration) {
         // Subtract two ticks because followers count ticks rather than time, and 10% for clock drift.
         let duration = election_timeout / ELECTION_TICKS as u32 * (ELECTION_TICKS as u32 - 2) * 9 / 10;

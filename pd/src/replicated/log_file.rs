@@ -108,8 +108,8 @@ impl LogFile {
     ///
     /// # Errors
     ///
-    /// Returns `Error::Invalid` if the record is too large, and `Error::Io` if the write or the sync fails. The
-    /// file must not be used after the latter.
+    /// Returns `Error::Invalid` if the record is too large, and `Error::Io` if the write or the sync fails.
+    /// The file must not be used after the latter.
     pub fn append(&mut self, payload: &[u8], sync: bool, disk: &DiskWait) -> Result<()> {
         let payload = LOG.seal(payload, self.key.as_ref());
         if payload.len() > RECORD_SIZE_BYTES_MAX {

@@ -16,8 +16,8 @@ pub struct Membership {
     pub is_changing: bool,
 }
 
-/// A membership change. Voters change through joint consensus (Ongaro's dissertation, section 4.3), so the group
-/// never depends on an even number of them.
+/// A membership change. Voters change through joint consensus (Ongaro's dissertation, section 4.3), so the
+/// group never depends on an even number of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
     /// Adds a learner.

@@ -1,12 +1,13 @@
 //! A small Raft-replicated ordered store with propose, read and watch operations. It fills the role of the
 //! etcd embedded in TiKV's PD.
 //!
-//! A group has one to five voters, and any number of learners. Only the leader serves requests. It starts once it has applied an entry
-//! of its own term, and continues while it holds the leader lease, which a quorum renews on every heartbeat.
+//! A group has one to five voters, and any number of learners. Only the leader serves requests. It starts
+//! once it has applied an entry of its own term, and continues while it holds the leader lease, which a
+//! quorum renews on every heartbeat.
 //!
-//! The group records what each member has acknowledged, so that a member can notice that it runs on an old copy of its
-//! files. Invariant: that index is committed, and the member has synced it. A committed entry is never truncated, so
-//! the log of an intact member reaches the index, however late the member learns of it.
+//! The group records what each member has acknowledged, so that a member can notice that it runs on an old
+//! copy of its files. Invariant: that index is committed, and the member has synced it. A committed entry is
+//! never truncated, so the log of an intact member reaches the index, however late the member learns of it.
 
 pub mod command;
 pub(crate) mod conversion;
@@ -71,7 +72,8 @@ pub trait PeerTransport: Send {
 pub struct GroupOptions {
     /// Raft id of this member.
     pub raft_id: u64,
-    /// Raft ids of the voters when the data directory is created. Empty for a member that joins a running group.
+    /// Raft ids of the voters when the data directory is created. Empty for a member that joins a running
+    /// group.
     pub voters: Vec<u64>,
     /// Whether members may be added and removed. Otherwise the group keeps the slots of `voters`.
     pub is_elastic: bool,
@@ -368,12 +370,13 @@ impl ReplicatedStore {
     }
 
     /// Checks that the log reaches `index`, which another member of the group reports as this one's
-    /// [acknowledged index](Self::acknowledged_index). Otherwise the member marks its log as outdated, stops for good,
-    /// and [restarts](supervisor::restart) the process.
+    /// [acknowledged index](Self::acknowledged_index). Otherwise the member marks its log as outdated, stops
+    /// for good, and [restarts](supervisor::restart) the process.
     ///
     /// # Errors
     ///
-    /// Returns `Error::Outdated` if the member has stopped for that reason, and the process cannot be restarted.
+    /// Returns `Error::Outdated` if the member has stopped for that reason, and the process cannot be
+    /// restarted.
     pub async fn check_acknowledged(&self, index: u64) -> Result<()> {
         if index <= self.shared.stats.last_index.load(Ordering::SeqCst) {
             return Ok(());
@@ -402,8 +405,8 @@ impl ReplicatedStore {
         self.shared.lease.holds(term)
     }
 
-    /// Returns for how long the Raft thread has been in its current round, which on a hung disk never ends. The
-    /// [leadership](Self::leadership) is not updated meanwhile.
+    /// Returns for how long the Raft thread has been in its current round, which on a hung disk never ends.
+    /// The [leadership](Self::leadership) is not updated meanwhile.
     #[must_use]
     pub fn stalled_for(&self) -> Duration {
         match self.shared.round_started_us.load(Ordering::Relaxed) {
@@ -448,13 +451,15 @@ impl ReplicatedStore {
         self.shared.membership.read().clone()
     }
 
-    /// Proposes a membership change that was planned for the membership `seen`. It is dropped if this member is not
-    /// the leader, or another change is in progress or has happened since. The caller should plan again later.
+    /// Proposes a membership change that was planned for the membership `seen`. It is dropped if this member
+    /// is not the leader, or another change is in progress or has happened since. The caller should plan
+    /// again later.
     pub async fn change_members(&self, seen: Membership, change: MemberChange) {
         drop(self.requests.send(RaftRequest::ChangeMembers(Box::new(seen), change)).await);
     }
 
-    /// Returns the state of the stopped member in `dir` after its entire log, and the term and index of its last entry.
+    /// Returns the state of the stopped member in `dir` after its entire log, and the term and index of its
+    /// last entry.
     ///
     /// # Errors
     ///

@@ -98,8 +98,8 @@ pub(super) struct RaftNode {
     /// lease in the rest of that term, because the offer may arrive at any time.
     transfer_term: u64,
     /// Vote requests are ignored until this time, because a leader may hold a lease that this member has
-    /// acknowledged. Raft ensures this only while it knows the leader, which it forgets on a restart and on any
-    /// response from a later term.
+    /// acknowledged. Raft ensures this only while it knows the leader, which it forgets on a restart and on
+    /// any response from a later term.
     no_vote_until: Option<Instant>,
     election_timeout: Duration,
     /// The election timeouts that other members have reported in their heartbeat responses.
@@ -222,8 +222,8 @@ impl RaftNode {
         }
     }
 
-    /// Makes sure that this log is not opened again, and restarts the process, which replaces the member. No message of
-    /// the current batch has been sent.
+    /// Makes sure that this log is not opened again, and restarts the process, which replaces the member. No
+    /// message of the current batch has been sent.
     fn retire(&mut self) {
         self.publish_step_down();
         let reason = Error::Outdated.to_string();
@@ -312,8 +312,8 @@ impl RaftNode {
         }
     }
 
-    /// Returns whether the log lacks the entry that a heartbeat commits, which its receiver has acknowledged. An old copy
-    /// may have an entry of an earlier term in its place.
+    /// Returns whether the log lacks the entry that a heartbeat commits, which its receiver has acknowledged.
+    /// An old copy may have an entry of an earlier term in its place.
     fn lacks_entry_of(&self, heartbeat: &Message) -> bool {
         let log = &self.raft.raft.raft_log;
         let index = heartbeat.commit;
@@ -337,7 +337,8 @@ impl RaftNode {
             self.raft.raft.election_elapsed =
                 self.raft.raft.election_elapsed.min(ELECTION_TICKS as usize - 2);
         }
-        // If the leader is known to be gone, campaign as soon as the others may vote. This leaves the lease intact.
+        // If the leader is known to be gone, campaign as soon as the others may vote. This leaves the lease
+        // intact.
         let raft = &mut self.raft.raft;
         let earliest = ELECTION_TICKS as usize + 1;
         if self.lost_leader.is_some_and(|(_, term)| term == raft.term)
@@ -372,7 +373,8 @@ impl RaftNode {
         }
     }
 
-    /// Voids a failed transfer by an election. The others may vote at once, because this member has given up its lease.
+    /// Voids a failed transfer by an election. The others may vote at once, because this member has given up
+    /// its lease.
     fn start_next_term(&mut self) {
         let raft = &mut self.raft.raft;
         let id = raft.id;
@@ -385,8 +387,8 @@ impl RaftNode {
         }
     }
 
-    /// Replicates how far each member has acknowledged the log, which a later leader would not know. The record does not
-    /// cause another one, so an idle group writes nothing.
+    /// Replicates how far each member has acknowledged the log, which a later leader would not know. The
+    /// record does not cause another one, so an idle group writes nothing.
     fn record_acknowledgements(&mut self) {
         let members = self.raft.raft.prs().iter();
         let committed = self.raft.raft.raft_log.committed;

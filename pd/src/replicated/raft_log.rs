@@ -5,7 +5,8 @@
 //! snapshot's applied index. Compaction first writes `log-<new>` with the remaining entries and then
 //! `snapshot-<new>`, each by atomic rename. The newest snapshot selects the log, so a crash between the two
 //! steps leaves the old pair in effect. The snapshot's temporary file is written by another thread, because a
-//! large one would delay heartbeats. A compaction that applies no further entry replaces each file by an equivalent one.
+//! large one would delay heartbeats. A compaction that applies no further entry replaces each file by an
+//! equivalent one.
 
 use std::cell::Cell;
 use std::fs;
@@ -276,8 +277,8 @@ impl RaftStorage {
         }
     }
 
-    /// Returns whether the log should be compacted: on request, or if it exceeds `size_bytes_max` and half of the
-    /// snapshot, so that the cost of a compaction is proportional to the writes since the last one.
+    /// Returns whether the log should be compacted: on request, or if it exceeds `size_bytes_max` and half of
+    /// the snapshot, so that the cost of a compaction is proportional to the writes since the last one.
     pub fn needs_compaction(&self, size_bytes_max: u64) -> bool {
         let snapshot_bytes =
             || fs::metadata(self.dir.join(snapshot_name(self.snapshot_index))).map_or(0, |file| file.len());
@@ -286,7 +287,8 @@ impl RaftStorage {
         self.pending.is_none() && (self.must_rewrite.get() || is_large())
     }
 
-    /// Starts to write a snapshot of the state at `applied`. [`RaftStorage::finish_compaction`] puts it into effect.
+    /// Starts to write a snapshot of the state at `applied`. [`RaftStorage::finish_compaction`] puts it into
+    /// effect.
     ///
     /// # Errors
     ///
@@ -311,7 +313,8 @@ impl RaftStorage {
         Ok(())
     }
 
-    /// Replaces the entries that a started snapshot covers. Without `wait`, does so only if its file is complete.
+    /// Replaces the entries that a started snapshot covers. Without `wait`, does so only if its file is
+    /// complete.
     ///
     /// # Errors
     ///
@@ -626,8 +629,8 @@ pub(super) fn read_snapshot_payload(path: &Path, key: Option<&DataKey>) -> Resul
     Ok(SNAPSHOT.unseal(path, stored, key)?.into_owned())
 }
 
-/// Records that the member in `dir` runs with `timeout`, and returns the longest election timeout that it has ever
-/// had. A leader's lease may still rely on that timeout after a restart with a shorter one.
+/// Records that the member in `dir` runs with `timeout`, and returns the longest election timeout that it has
+/// ever had. A leader's lease may still rely on that timeout after a restart with a shorter one.
 ///
 /// # Errors
 ///

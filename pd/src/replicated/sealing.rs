@@ -1,8 +1,8 @@
 //! Encryption of the log's records and of snapshots.
 //!
 //! A file's magic number says whether its payloads are sealed. Checksums cover the sealed bytes, so damage is
-//! recognized without a key. Invariant: a key that does not fit intact bytes is never reported as `Error::Corrupt`,
-//! which would make the member give up its log.
+//! recognized without a key. Invariant: a key that does not fit intact bytes is never reported as
+//! `Error::Corrupt`, which would make the member give up its log.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -60,7 +60,8 @@ impl Format {
     }
 }
 
-/// Returns the error for a sealed file in `<data directory>/raft` whose key file is missing or another directory's.
+/// Returns the error for a sealed file in `<data directory>/raft` whose key file is missing or another
+/// directory's.
 fn unfit_key(path: &Path) -> Error {
     KeyError::DamagedKeyFile { path: path.ancestors().nth(2).unwrap_or(path).join(KEY_FILE) }.into()
 }

@@ -1,8 +1,8 @@
-//! The preferred node: the one node to which clients should connect, and on which the leader-affinity scheduler gathers
-//! all leaders, so that its requests are function calls instead of network round trips.
+//! The preferred node: the one node to which clients should connect, and on which the leader-affinity
+//! scheduler gathers all leaders, so that its requests are function calls instead of network round trips.
 //!
-//! A cluster of nodes always has a preferred node, so that a load balancer can ask for it at any time. The choice is a
-//! replicated [`Preference`], which [`Affinity::decide`] changes for these reasons only:
+//! A cluster of nodes always has a preferred node, so that a load balancer can ask for it at any time. The
+//! choice is a replicated [`Preference`], which [`Affinity::decide`] changes for these reasons only:
 //!
 //! | Reason | Delay |
 //! |---|---|
@@ -26,14 +26,16 @@ use super::proposal::{Goal, OperatorKind, Proposal};
 use super::view::{ClusterView, LeaderPreferences, StoreHealth, StoreView};
 use crate::cluster::region_tree::RegionInfo;
 
-/// Time for which a node relies on its copy of the preference, from when it sent its last successful heartbeat.
+/// Time for which a node relies on its copy of the preference, from when it sent its last successful
+/// heartbeat.
 pub const LEASE_MS: u64 = 3_000;
-/// Time without a report of readiness after which the preferred node is replaced. Its lease has ended by then.
+/// Time without a report of readiness after which the preferred node is replaced. Its lease has ended by
+/// then.
 const SILENCE_MS: u64 = LEASE_MS + 500;
 /// Age up to which a report describes its node.
 const REPORT_TTL_MS: u64 = 2_000;
-/// Time for which a node must have been ready to replace a failed one. After an outage of all nodes, the preferred one
-/// thus keeps its role even if it is not the first to report.
+/// Time for which a node must have been ready to replace a failed one. After an outage of all nodes, the
+/// preferred one thus keeps its role even if it is not the first to report.
 const STEADY_MS: u64 = 2_000;
 /// Time for which a better node must have been available to replace a working one.
 const PROBATION_MS: u64 = 10_000;
@@ -44,7 +46,8 @@ const CONFIRM_MS: u64 = 5_000;
 /// Statements that it must also have run, because a move pauses all clients, and saves a light load little.
 const CONFIRM_STATEMENTS: u64 = 500;
 const COOLDOWN_MS: u64 = 30_000;
-/// Time of load on other nodes, less that of load on the preferred node, after which the leaders are balanced again.
+/// Time of load on other nodes, less that of load on the preferred node, after which the leaders are balanced
+/// again.
 const CONTESTED_MS_MAX: u64 = 10_000;
 /// Time without load after which the leaders are balanced again.
 const IDLE_MS_MAX: u64 = 60_000;
@@ -58,7 +61,8 @@ pub enum Gathering {
     Off,
     /// The node runs most statements. It leads the regions of which it has a replica.
     ForLoad,
-    /// A load balancer asks for the preferred node, or there is a preferred zone. Replicas move to the node too.
+    /// A load balancer asks for the preferred node, or there is a preferred zone. Replicas move to the node
+    /// too.
     OnRequest,
 }
 
@@ -220,7 +224,8 @@ impl Affinity {
         }
     }
 
-    /// Returns the preference that should replace `current`, which is usually the same. Call it several times a second.
+    /// Returns the preference that should replace `current`, which is usually the same. Call it several times
+    /// a second.
     #[must_use]
     pub fn decide(
         &mut self,
@@ -324,8 +329,8 @@ impl Affinity {
         }
     }
 
-    /// Returns the qualities for which a working node is replaced. A load balancer that does not know the preferred node, or
-    /// cannot reach it, has no node at all, so its checks come first.
+    /// Returns the qualities for which a working node is replaced. A load balancer that does not know the
+    /// preferred node, or cannot reach it, has no node at all, so its checks come first.
     fn merit(&self, candidate: &Candidate, now_ms: u64) -> (bool, bool, bool) {
         let is_watched = self.nodes.get(&candidate.store).is_some_and(|node| node.is_watched(now_ms));
         (is_watched, candidate.has_good_disk, candidate.is_in_zone)
@@ -376,7 +381,8 @@ fn target<'a>(view: &'a ClusterView<'_>) -> Option<&'a StoreView> {
     view.stores.get(&store?).filter(|store| is_ready && store.is_good_leader_target())
 }
 
-/// Proposes at most `count` leader transfers to the preferred store. `seed` selects the region at which the scan starts.
+/// Proposes at most `count` leader transfers to the preferred store. `seed` selects the region at which the
+/// scan starts.
 #[must_use]
 pub fn gather_leaders(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal> {
     let Some(target) = target(view) else { return Vec::new() };

@@ -1,5 +1,5 @@
-//! The balance-leader scheduler: evens out leader counts across stores with leader transfers, and moves leaders off
-//! stores whose disk is slow or full. No data is moved.
+//! The balance-leader scheduler: evens out leader counts across stores with leader transfers, and moves
+//! leaders off stores whose disk is slow or full. No data is moved.
 
 use rutile_proto::metapb::PeerRole;
 
@@ -41,8 +41,8 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
     proposals
 }
 
-/// Returns the index in `stores` of the store with the fewest leaders that could lead a region instead of `source`.
-/// A store that is catching up is the last resort of a busy source.
+/// Returns the index in `stores` of the store with the fewest leaders that could lead a region instead of
+/// `source`. A store that is catching up is the last resort of a busy source.
 fn best_follower(stores: &[StoreView], region: &RegionInfo, source: usize) -> Option<usize> {
     let followers = region
         .meta

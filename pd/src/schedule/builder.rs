@@ -51,7 +51,8 @@ fn learner(id: PeerId, store_id: StoreId) -> Peer {
     Peer { id: id.get(), store_id: store_id.get(), role: PeerRole::Learner as i32, is_witness: false }
 }
 
-/// Builds the steps that replace a broken peer on its own store. A store has one peer per region, so the old one goes first.
+/// Builds the steps that replace a broken peer on its own store. A store has one peer per region, so the old
+/// one goes first.
 fn rebuild(
     view: &ClusterView<'_>,
     region: &RegionInfo,

@@ -41,8 +41,9 @@ pub struct ScheduleConfig {
     /// Store labels that describe the topology, from the widest (zone) to the narrowest (host). If empty, all
     /// labels of the stores are used.
     pub location_labels: Vec<String>,
-    /// The value of the `zone` label, or any `label=value`, of the nodes from which the preferred node is chosen as long
-    /// as one of them works. Unless it is empty, the leaders are gathered on the preferred node.
+    /// The value of the `zone` label, or any `label=value`, of the nodes from which the preferred node is
+    /// chosen as long as one of them works. Unless it is empty, the leaders are gathered on the preferred
+    /// node.
     pub preferred_zone: String,
     /// Maximum number of concurrent leader-balancing operators.
     pub leader_schedule_limit: usize,
@@ -73,8 +74,8 @@ pub struct ScheduleConfig {
     pub low_space_percent: u32,
     /// Stores are considered balanced if they differ by less than this percentage of the average.
     pub tolerance_percent: u32,
-    /// Load of all hot regions together, in reads per second, from which they are balanced by load. A written key
-    /// counts as several reads.
+    /// Load of all hot regions together, in reads per second, from which they are balanced by load. A written
+    /// key counts as several reads.
     pub hot_load_min: u64,
     /// Number of consecutive reports of its load after which a hot region may be moved or split.
     pub hot_region_heartbeats: u32,

@@ -1,10 +1,12 @@
-//! The hot-region scheduler: evens out the measured load of the stores, by moving leaders and peers, and by splitting
-//! regions that are too hot to be moved as a whole.
+//! The hot-region scheduler: evens out the measured load of the stores, by moving leaders and peers, and by
+//! splitting regions that are too hot to be moved as a whole.
 //!
-//! A store has two loads: that of its leaders, and that of applying the writes of all its peers. Every move lowers the sum
-//! of their squares over all stores by more than the noise of the measurement, so a steady load comes to rest.
+//! A store has two loads: that of its leaders, and that of applying the writes of all its peers. Every move
+//! lowers the sum of their squares over all stores by more than the noise of the measurement, so a steady
+//! load comes to rest.
 //!
-//! Nothing is moved or split while the leaders are gathered on the preferred node, because they would stay on one store.
+//! Nothing is moved or split while the leaders are gathered on the preferred node, because they would stay on
+//! one store.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,9 +23,11 @@ use crate::cluster::region_tree::RegionInfo;
 
 /// Maximum number of regions examined per round.
 const REGIONS_MAX: usize = 256;
-/// Multiple of the average leader load above which a store is overloaded, and a region would overload any store.
+/// Multiple of the average leader load above which a store is overloaded, and a region would overload any
+/// store.
 const OVERLOAD_FACTOR: f64 = 1.33;
-/// A move must leave its target below its source's earlier load, by these shares of that and of the average leader load.
+/// A move must leave its target below its source's earlier load, by these shares of that and of the average
+/// leader load.
 const SOURCE_MARGIN: f64 = 0.1;
 const AVERAGE_MARGIN: f64 = 0.02;
 /// Bytes that may be copied for each report, so that a short burst moves no large region.
@@ -91,9 +95,9 @@ pub fn schedule(view: &ClusterView<'_>, count: usize) -> Vec<Proposal> {
     proposals
 }
 
-/// Returns whether the selected regions together overload a store. The stores report at different times, so a change of
-/// the whole load looks uneven at first. The selected regions therefore count with the lower of their last two reports, and
-/// the others with the higher.
+/// Returns whether the selected regions together overload a store. The stores report at different times, so a
+/// change of the whole load looks uneven at first. The selected regions therefore count with the lower of
+/// their last two reports, and the others with the higher.
 fn is_overload(
     hot: &[(&Arc<RegionInfo>, &RegionLoad)],
     leading_stores: usize,
@@ -155,7 +159,8 @@ impl Plan {
         }
     }
 
-    /// Returns half of the amount by which moving `load` lowers the sum of the squares of two loads, less the margins.
+    /// Returns half of the amount by which moving `load` lowers the sum of the squares of two loads, less the
+    /// margins.
     fn gain(&self, load: u64, source: f64, target: f64) -> f64 {
         let margin = source * SOURCE_MARGIN + self.average * AVERAGE_MARGIN;
         load as f64 * (source - target - load as f64 - margin)

@@ -14,10 +14,11 @@ const CROSSING_WRITES_MAX: f64 = 0.2;
 /// Share of the whole load below which crossing writes are ignored.
 const CROSSING_LOAD_MIN: f64 = 0.01;
 
-/// Returns the keys that split a region into up to `pieces` of similar load, or `None` if no split is worth its cost.
+/// Returns the keys that split a region into up to `pieces` of similar load, or `None` if no split is worth
+/// its cost.
 ///
-/// If the region `is_on_all_stores`, each of them already applies all its writes and serves reads. A split then spreads
-/// only the leader's own work, which is less than what crossing writes add on every replica.
+/// If the region `is_on_all_stores`, each of them already applies all its writes and serves reads. A split
+/// then spreads only the leader's own work, which is less than what crossing writes add on every replica.
 pub(super) fn split_keys(load: &RegionLoad, pieces: u64, is_on_all_stores: bool) -> Option<Vec<Bytes>> {
     let write_share = 1.0 - load.reads as f64 / load.leader_load().max(1) as f64;
     let crossing_max = CROSSING_LOAD_MIN.max(write_share * CROSSING_WRITES_MAX);
@@ -45,8 +46,8 @@ fn choose(candidates: &[SplitCandidate], pieces: u64) -> Vec<&SplitCandidate> {
     chosen
 }
 
-/// Returns whether the largest piece has clearly less load than the whole. A transaction that crosses a boundary loses
-/// one-phase commit, and costs about twice as much.
+/// Returns whether the largest piece has clearly less load than the whole. A transaction that crosses a
+/// boundary loses one-phase commit, and costs about twice as much.
 fn helps(chosen: &[&SplitCandidate]) -> bool {
     let mut start = 0.0_f64;
     let mut largest = 0.0_f64;

@@ -1,5 +1,5 @@
-//! The merge checker: merges a small region into a small neighbor, and the pieces of a split by load once the load has
-//! gone. It first moves the replicas to the neighbor's stores.
+//! The merge checker: merges a small region into a small neighbor, and the pieces of a split by load once the
+//! load has gone. It first moves the replicas to the neighbor's stores.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,8 @@ use crate::cluster::region_tree::RegionInfo;
 
 /// Time without load after which a region may be merged, unless `split-merge-interval` is shorter.
 const COLD_MS: u64 = 120_000;
-/// Size up to which the pieces of a split by load are merged. It is the default maximum size of a region, because
-/// the reported size of a much written region is far above its real one.
+/// Size up to which the pieces of a split by load are merged. It is the default maximum size of a region,
+/// because the reported size of a much written region is far above its real one.
 const REJOINED_BYTES_MAX: u64 = 256 << 20;
 
 /// Proposes the next step toward merging a region, if it is eligible.

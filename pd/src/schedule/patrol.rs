@@ -10,7 +10,8 @@ use super::{affinity, balance_leader, balance_region, hot_region, merge_checker,
 
 /// Maximum number of balance-region proposals per round.
 const BALANCE_MAX: usize = 32;
-/// Multiple of `leader-schedule-limit` that applies to gathering leaders. Unlike balancing, statements wait for it.
+/// Multiple of `leader-schedule-limit` that applies to gathering leaders. Unlike balancing, statements wait
+/// for it.
 const GATHER_FACTOR: usize = 16;
 
 /// Collects the proposals of all checkers and schedulers, at most one per region. `seed` selects the region

@@ -31,11 +31,11 @@ pub fn isolation<'a>(
 }
 
 /// Returns the best store for a new replica next to those on `staying`, and its isolation score. Among the
-/// stores that have room and no peer of the region, it is the most isolated one, with ties broken by the least
-/// weight.
+/// stores that have room and no peer of the region, it is the most isolated one, with ties broken by the
+/// least weight.
 ///
-/// Returns `None` while all of the most isolated stores are receiving too many peers. That passes soon, whereas a
-/// replica in a worse location would have to be copied again.
+/// Returns `None` while all of the most isolated stores are receiving too many peers. That passes soon,
+/// whereas a replica in a worse location would have to be copied again.
 #[must_use]
 pub fn best_store<'a>(
     view: &'a ClusterView<'_>,

@@ -2,8 +2,8 @@
 //! isolated as the location labels allow.
 //!
 //! A needed replica is removed only after its replacement has caught up, and never if no replacement is
-//! possible. The exception is a *broken* replica, which has lost state: if no other store can take its place, it is
-//! removed first and then added again.
+//! possible. The exception is a *broken* replica, which has lost state: if no other store can take its place,
+//! it is removed first and then added again.
 
 use std::collections::BTreeSet;
 

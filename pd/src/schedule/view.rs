@@ -85,7 +85,8 @@ pub struct StoreView {
     pub adding: usize,
     /// Number of peers being removed.
     pub removing: usize,
-    /// Free space in bytes above the low-space threshold, less that of the peers being added. May be negative.
+    /// Free space in bytes above the low-space threshold, less that of the peers being added. May be
+    /// negative.
     pub spare_bytes: i64,
     /// Whether the store's free space is below half of that threshold, so that peers are moved away.
     pub is_nearly_full: bool,
@@ -135,8 +136,9 @@ impl StoreView {
         self.health == StoreHealth::Up && !self.is_busy
     }
 
-    /// Returns whether a leader that could stay where it is may be transferred to this store. Regions share the
-    /// store's apply threads, so the writes of an up-to-date region would wait behind the entries of lagging ones.
+    /// Returns whether a leader that could stay where it is may be transferred to this store. Regions share
+    /// the store's apply threads, so the writes of an up-to-date region would wait behind the entries of
+    /// lagging ones.
     #[must_use]
     pub fn is_good_leader_target(&self) -> bool {
         self.can_take_leader() && !self.is_catching_up
@@ -207,8 +209,8 @@ impl LeaderPreferences {
         self.store.is_some_and(|store| region.meta.peers.iter().any(|peer| peer.store_id() == store))
     }
 
-    /// Returns whether the balancers must not move a region's replica off `store`. Load alone holds only the regions that
-    /// are in use, and only while the disk has room, so that added nodes still take over data.
+    /// Returns whether the balancers must not move a region's replica off `store`. Load alone holds only the
+    /// regions that are in use, and only while the disk has room, so that added nodes still take over data.
     #[must_use]
     pub fn holds_replica(&self, region: &RegionInfo, store: &StoreView) -> bool {
         let is_used = region.flow.read_bytes_per_s > 0 || region.flow.written_bytes_per_s > 0;
@@ -321,8 +323,8 @@ impl<'a> ClusterView<'a> {
             })
     }
 
-    /// Returns whether a region is left to the hot-region scheduler. That holds from half the load at which it starts to
-    /// move regions, so that the other balancers do not undo its work when the load varies.
+    /// Returns whether a region is left to the hot-region scheduler. That holds from half the load at which
+    /// it starts to move regions, so that the other balancers do not undo its work when the load varies.
     #[must_use]
     pub fn is_placed_by_load(&self, region: &RegionInfo) -> bool {
         region.heat.current(self.now_ms).is_some()
@@ -331,7 +333,8 @@ impl<'a> ClusterView<'a> {
             && self.leader_preferences.store.is_none()
     }
 
-    /// Returns whether a region was split so recently that its load, or that of the other pieces, may be unknown.
+    /// Returns whether a region was split so recently that its load, or that of the other pieces, may be
+    /// unknown.
     #[must_use]
     pub fn is_newly_split(&self, region: &RegionInfo) -> bool {
         self.now_ms.saturating_sub(region.split_ms) < FIRST_REPORT_MS_MAX
@@ -359,8 +362,8 @@ impl<'a> ClusterView<'a> {
         self.regions.cycle_from(seed).take(REGIONS_PER_ROUND)
     }
 
-    /// Returns whether two stores' shares of `total` differ enough to justify moving `amount` between them. The
-    /// difference must be at least twice the amount, so that the move is never worth reversing.
+    /// Returns whether two stores' shares of `total` differ enough to justify moving `amount` between them.
+    /// The difference must be at least twice the amount, so that the move is never worth reversing.
     #[must_use]
     pub fn should_balance(&self, source: i64, target: i64, amount: i64, total: i64) -> bool {
         let average = total / self.stores.len().max(1) as i64;
@@ -369,8 +372,8 @@ impl<'a> ClusterView<'a> {
     }
 }
 
-/// Returns the labels that describe the topology, widest first. Unless they are configured, these are the labels of
-/// the stores: `region`, `zone`, and then the others by their number of values.
+/// Returns the labels that describe the topology, widest first. Unless they are configured, these are the
+/// labels of the stores: `region`, `zone`, and then the others by their number of values.
 #[must_use]
 pub fn location_labels(config: &ScheduleConfig, stores: &Stores) -> Vec<String> {
     if !config.location_labels.is_empty() {

@@ -56,8 +56,8 @@ async fn read_clock(address: String) -> Option<Reading> {
 }
 
 impl Electorate {
-    /// Collects the votes, or returns `None` if there are too few. A new leader stops as soon as two machines have
-    /// decided the time, so that a dead voter does not delay a failover.
+    /// Collects the votes, or returns `None` if there are too few. A new leader stops as soon as two machines
+    /// have decided the time, so that a dead voter does not delay a failover.
     async fn poll(&self, is_takeover: bool) -> Option<Vec<Reading>> {
         let votes_min = if is_takeover && self.may_be_waiting { 1 } else { self.votes_min };
         let answers_min = if self.are_stores { 2 } else { 1 };
@@ -96,8 +96,8 @@ impl Timekeeper {
         Timekeeper { roster, tso, floor: Mutex::new(Reading::at(Instant::now(), 0)) }
     }
 
-    /// Returns the cluster time for the new leader of `term`. It waits for other voters rather than trust its own
-    /// clock, and offers the leadership to them if they do not answer.
+    /// Returns the cluster time for the new leader of `term`. It waits for other voters rather than trust its
+    /// own clock, and offers the leadership to them if they do not answer.
     pub async fn agree_on_time(&self, term: u64) -> Result<Reading> {
         let floor = self.observe_floor();
         let polling = async {

@@ -1,7 +1,7 @@
 //! Runs requests that may write to completion, even if their caller disconnects or times out.
 //!
-//! A proposal takes effect whether or not anybody waits for it. Its handler must therefore keep its locks until the outcome
-//! is known, and then update the leader's state in memory.
+//! A proposal takes effect whether or not anybody waits for it. Its handler must therefore keep its locks
+//! until the outcome is known, and then update the leader's state in memory.
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -11,8 +11,8 @@ use rutile_net::CertRole;
 
 use super::listener::required_role;
 
-/// Returns whether a request may be dropped at any point. A client can change nothing. Splitting and scattering only create
-/// operators, and retry for as long as the caller asks.
+/// Returns whether a request may be dropped at any point. A client can change nothing. Splitting and
+/// scattering only create operators, and retry for as long as the caller asks.
 fn is_cancel_safe(path: &str) -> bool {
     required_role(path) <= CertRole::Client
         || matches!(

@@ -32,8 +32,8 @@ pub fn check_key_file(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Encrypts the data directory of a stopped member, which it locks meanwhile. After a crash, the member refuses to
-/// start until this is called again. An encrypted directory stays as it is.
+/// Encrypts the data directory of a stopped member, which it locks meanwhile. After a crash, the member
+/// refuses to start until this is called again. An encrypted directory stays as it is.
 ///
 /// # Errors
 ///

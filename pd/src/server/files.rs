@@ -1,7 +1,7 @@
 //! Protection of a member's files against damage that would only show at the next start.
 //!
-//! A running member has its whole state in memory. So it does not verify its snapshot and its log, but writes them
-//! again from time to time.
+//! A running member has its whole state in memory. So it does not verify its snapshot and its log, but writes
+//! them again from time to time.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};

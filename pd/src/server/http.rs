@@ -168,7 +168,8 @@ async fn cluster(State(service): Service) -> Result<Json<Value>, NotLeader> {
     })))
 }
 
-/// Counts the regions that have fewer working voters than the target, also if there are too few stores to reach it.
+/// Counts the regions that have fewer working voters than the target, also if there are too few stores to
+/// reach it.
 fn under_replicated_count(view: &ClusterState, config: &ScheduleConfig, now_ms: u64) -> usize {
     let is_working = |region: &RegionInfo, peer: &Peer| {
         let is_live = view.stores.get(peer.store_id()).is_some_and(|store| {

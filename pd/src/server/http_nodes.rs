@@ -68,7 +68,8 @@ async fn heartbeat(
     Ok(Json(nodes::handle_heartbeat(&service.roster, &leader_state, heartbeat).await?))
 }
 
-/// Lists the nodes, including removed ones that still have to be replaced as voters, and names the preferred one.
+/// Lists the nodes, including removed ones that still have to be replaced as voters, and names the preferred
+/// one.
 async fn list(State(service): Service) -> ApiResult {
     require_node(&service)?;
     let leader_state = service.leader_state()?;

@@ -1,8 +1,9 @@
 //! Cluster discovery: a [node](crate::nodes) with an empty data directory joins a cluster or creates one.
 //!
-//! The node asks all addresses that it was given. If any belongs to a cluster, it joins that. It creates a cluster
-//! only if all of them are new nodes with the same list, and its own address sorts first in it. Two nodes with a
-//! common address therefore never both create one, and a node that has lost its data waits for the others.
+//! The node asks all addresses that it was given. If any belongs to a cluster, it joins that. It creates a
+//! cluster only if all of them are new nodes with the same list, and its own address sorts first in it. Two
+//! nodes with a common address therefore never both create one, and a node that has lost its data waits for
+//! the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,9 +37,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time for which a node without other addresses waits to be contacted by a cluster that it once belonged to.
 const CONTACT_WAIT: Duration = Duration::from_millis(1500);
-/// Time for which all addresses must be incompatible before the node gives up. A restart looks the same briefly.
+/// Time for which all addresses must be incompatible before the node gives up. A restart looks the same
+/// briefly.
 const INCOMPATIBLE_WAIT: Duration = Duration::from_secs(2);
-/// Time after which a damaged node that knows no other and has not been contacted takes itself for a single node.
+/// Time after which a damaged node that knows no other and has not been contacted takes itself for a single
+/// node.
 const SINGLE_NODE_WAIT: Duration = Duration::from_secs(5);
 /// The text that a node adds to its reason for waiting if its member has lost its state.
 const REJOINING: &str = "this node's PD member is damaged or outdated, and only a majority of the other voters can \
@@ -53,15 +56,16 @@ pub struct JoinOptions {
     pub addresses: Vec<String>,
     /// The node's own address, as the other nodes list it.
     pub listed_as: String,
-    /// Whether the list names only this node. Such a node never creates a cluster, because it cannot tell a first
-    /// start from the loss of its data.
+    /// Whether the list names only this node. Such a node never creates a cluster, because it cannot tell a
+    /// first start from the loss of its data.
     pub lists_only_itself: bool,
     /// Whether the data directory has a store. Such a node never creates a cluster.
     pub has_store: bool,
     /// Called repeatedly with the reason why the node has not joined yet.
     pub on_waiting: Box<dyn Fn(String) + Send + Sync>,
-    /// Called if the PD member's directory is an old copy, before the member forgets that. It must record durably that
-    /// the store may have forgotten entries and votes too. It can be called again at the next start.
+    /// Called if the PD member's directory is an old copy, before the member forgets that. It must record
+    /// durably that the store may have forgotten entries and votes too. It can be called again at the next
+    /// start.
     pub on_old_copy: Box<dyn Fn() -> Result<()> + Send + Sync>,
 }
 
@@ -191,9 +195,9 @@ fn decide(own: &str, listed: &BTreeSet<String>, has_store: bool, probes: &[Probe
     }
 }
 
-/// Waits until a cluster admits this node, and sets its identity in `members`, or until it may create a cluster.
-/// Meanwhile it describes itself and reports its clock on `listener`. With the `loss` of its member's state, it only asks to
-/// replace that member.
+/// Waits until a cluster admits this node, and sets its identity in `members`, or until it may create a
+/// cluster. Meanwhile it describes itself and reports its clock on `listener`. With the `loss` of its
+/// member's state, it only asks to replace that member.
 ///
 /// # Errors
 ///
@@ -280,14 +284,14 @@ async fn request_admission(
     serde_json::from_value(response).map_err(|error| format!("{leader}: {error}"))
 }
 
-/// Checks that the nodes which answer belong to this node's cluster and accept it. The introductions also tell both
-/// sides about changed addresses.
+/// Checks that the nodes which answer belong to this node's cluster and accept it. The introductions also
+/// tell both sides about changed addresses.
 ///
 /// # Errors
 ///
-/// Returns `Error::Config` if the data directory is a copy of a running node's, or if `--join` lists a node of
-/// another cluster and none of its own. Returns `Error::Rejected` if this node has been removed, or the cluster
-/// has been recovered without it.
+/// Returns `Error::Config` if the data directory is a copy of a running node's, or if `--join` lists a node
+/// of another cluster and none of its own. Returns `Error::Rejected` if this node has been removed, or the
+/// cluster has been recovered without it.
 pub(super) async fn check_cluster(roster: &Roster, options: &JoinOptions) -> Result<()> {
     // A copy must stop before its introductions divert the original's Raft messages.
     let id = roster.members.raft_id();
@@ -319,7 +323,8 @@ pub(super) async fn check_cluster(roster: &Roster, options: &JoinOptions) -> Res
             conflicts.iter().map(|(address, id)| format!("{address} to cluster {id}")).collect();
         let conflict =
             format!("this data directory belongs to cluster {own_id}, but {}", others.join(" and "));
-        // If the list is right, a peer has created a cluster by mistake, and the others may need this node's vote.
+        // If the list is right, a peer has created a cluster by mistake, and the others may need this node's
+        // vote.
         let peers = roster.node_addresses();
         let is_peer = |address: &String| same.contains(address) || peers.contains(address);
         let is_foreign = |address: &String| conflicts.iter().any(|(foreign, _)| foreign == address);

@@ -45,7 +45,8 @@ pub struct LeaderState {
     pub since: Instant,
     /// Scheduling configuration and operators.
     pub scheduling: Coordinator,
-    /// Prevents stores from joining while the cluster release is being raised. It is taken before `nodes_lock`.
+    /// Prevents stores from joining while the cluster release is being raised. It is taken before
+    /// `nodes_lock`.
     pub release_lock: tokio::sync::Mutex<()>,
     /// Serializes changes of the node records and of the preferred node.
     pub nodes_lock: tokio::sync::Mutex<()>,

@@ -24,7 +24,8 @@ impl Listener {
         Listener::spawn(listener, router, policy, move |count| service.metrics.connections.set(count as i64))
     }
 
-    /// Serves the peer port, used by the other members, or the port of a node that has not joined a cluster yet.
+    /// Serves the peer port, used by the other members, or the port of a node that has not joined a cluster
+    /// yet.
     pub fn for_members(listener: TcpListener, router: Router) -> Self {
         Listener::spawn(
             listener,
@@ -63,7 +64,8 @@ impl Listener {
 /// Returns the role required for a path. Unlisted paths require the admin role.
 ///
 /// A client can change nothing, not even a GC safe point, which also applies to SQL tables. It may read the
-/// etcd key space, where TiKV clients look for the safe point; neither PD nor the SQL layer stores data there.
+/// etcd key space, where TiKV clients look for the safe point; neither PD nor the SQL layer stores data
+/// there.
 pub(super) fn required_role(path: &str) -> CertRole {
     match path.rsplit_once('/').unwrap_or_default() {
         ("", "status" | "health" | "metrics") => CertRole::Anonymous,

@@ -91,12 +91,13 @@ struct OpenedLog {
 impl Server {
     /// Opens the data directory and starts serving in-process callers. A single member is the leader when
     /// this returns. A member of a group also needs [`Server::serve_peers`]. Call [`Server::serve`] to accept
-    /// network clients. A member of a group whose log is damaged or outdated waits for another one, and rejoins.
+    /// network clients. A member of a group whose log is damaged or outdated waits for another one, and
+    /// rejoins.
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, the data directory is locked or corrupt, the master key does not
-    /// fit it, another member rejects this one, or a member runs an incompatible release.
+    /// Fails if the configuration is invalid, the data directory is locked or corrupt, the master key does
+    /// not fit it, another member rejects this one, or a member runs an incompatible release.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             config.validate()?;
@@ -125,14 +126,15 @@ impl Server {
         })
     }
 
-    /// Starts the member of a [node](crate::nodes), and serves clients and other members on `listener`. With an empty
-    /// data directory, it first joins the cluster at `options.addresses` or creates one, which can take any time. With
-    /// a damaged or outdated log, it joins again.
-    /// The name and the addresses in `config` must all be the advertised address of `listener`.
+    /// Starts the member of a [node](crate::nodes), and serves clients and other members on `listener`. With
+    /// an empty data directory, it first joins the cluster at `options.addresses` or creates one, which can
+    /// take any time. With a damaged or outdated log, it joins again. The name and the addresses in `config`
+    /// must all be the advertised address of `listener`.
     ///
     /// # Errors
     ///
-    /// Fails like [`Server::start`], or if the addresses belong to another cluster or cannot be joined at all.
+    /// Fails like [`Server::start`], or if the addresses belong to another cluster or cannot be joined at
+    /// all.
     pub fn start_node(
         config: Config,
         options: JoinOptions,

@@ -1,4 +1,5 @@
-//! The registry of [nodes](crate::nodes): admission, heartbeats, and the leader's loop that changes the voters.
+//! The registry of [nodes](crate::nodes): admission, heartbeats, and the leader's loop that changes the
+//! voters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -112,7 +113,8 @@ pub(super) fn removed_message(id: u64) -> String {
 }
 
 impl Error {
-    /// Returns whether the cluster has refused this node because it is no longer a member. Members send a refusal as text.
+    /// Returns whether the cluster has refused this node because it is no longer a member. Members send a
+    /// refusal as text.
     #[must_use]
     pub fn is_removal(&self) -> bool {
         matches!(self, Error::Rejected(reason) if reason.ends_with(REMOVED) || reason == RECOVERED_WITHOUT_NODE)
@@ -205,8 +207,8 @@ pub(super) async fn register_first_node(roster: &Roster, leader_state: &LeaderSt
 }
 
 /// Admits a new node. The caller has verified that it answers at its address, so an earlier node with that
-/// address is lost: it is removed and, unless the new node still has it, its store is decommissioned. The same holds
-/// for the node that the request replaces.
+/// address is lost: it is removed and, unless the new node still has it, its store is decommissioned. The
+/// same holds for the node that the request replaces.
 pub(super) async fn admit(
     roster: &Roster,
     leader_state: &LeaderState,

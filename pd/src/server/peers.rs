@@ -4,8 +4,8 @@
 //! that it does not delay heartbeats. Messages to an unreachable member are dropped; Raft retransmits what it
 //! needs.
 //!
-//! Before any message passes, each side learns how far the other knows it to have acknowledged the log. A member with
-//! an old copy of its files therefore neither votes for, asks nor follows one that knows better.
+//! Before any message passes, each side learns how far the other knows it to have acknowledged the log. A
+//! member with an old copy of its files therefore neither votes for, asks nor follows one that knows better.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -228,8 +228,8 @@ async fn connect(url: &str) -> Result<Channel, Status> {
 ///
 /// # Errors
 ///
-/// Returns the first rejection, `Error::Incompatible` if a member runs an incompatible release, or `Error::Outdated`.
-/// Unreachable members are ignored.
+/// Returns the first rejection, `Error::Incompatible` if a member runs an incompatible release, or
+/// `Error::Outdated`. Unreachable members are ignored.
 pub(super) async fn check_accepted_by_peers(roster: &Roster, urls: Vec<String>) -> Result<(), Error> {
     let check = |url: String| async move {
         let Some(other) = introduce_at(url, roster.introduction()).await? else { return Ok(()) };

@@ -1,5 +1,5 @@
-//! The replicated record of the [preferred node](crate::schedule::affinity): the leader updates it, and every node reads
-//! its own copy.
+//! The replicated record of the [preferred node](crate::schedule::affinity): the leader updates it, and every
+//! node reads its own copy.
 //!
 //! A node relies on its copy only within a lease from its last heartbeat, and only if the copy is as new as
 //! the leader's record was at that heartbeat. A node that was cut off or paused therefore does not take

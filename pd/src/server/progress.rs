@@ -1,5 +1,5 @@
-//! Observes the [progress](rutile_health::progress) of PD's members on request. The leader appends an empty entry, which a
-//! member can only acknowledge if it runs, has the whole log and can sync its disk.
+//! Observes the [progress](rutile_health::progress) of PD's members on request. The leader appends an empty
+//! entry, which a member can only acknowledge if it runs, has the whole log and can sync its disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

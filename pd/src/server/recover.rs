@@ -1,7 +1,8 @@
 //! Offline disaster recovery of PD after a permanent loss of quorum.
 //!
-//! One surviving member becomes the only voter, and the others are set aside to join again as new members. If the
-//! stores are recovered too, the cluster gets a new id, which shuts out every process of the old timeline.
+//! One surviving member becomes the only voter, and the others are set aside to join again as new members. If
+//! the stores are recovered too, the cluster gets a new id, which shuts out every process of the old
+//! timeline.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -127,8 +128,8 @@ impl StoppedMember {
         })
     }
 
-    /// Atomically makes the member the only voter. The other members are rejected until they are replaced. Without a
-    /// `timeline`, the cluster keeps its id and its stores.
+    /// Atomically makes the member the only voter. The other members are rejected until they are replaced.
+    /// Without a `timeline`, the cluster keeps its id and its stores.
     ///
     /// # Errors
     ///
@@ -153,7 +154,8 @@ impl StoppedMember {
         })
     }
 
-    /// Moves the member's files into a new subdirectory and returns that. The next start creates a new member.
+    /// Moves the member's files into a new subdirectory and returns that. The next start creates a new
+    /// member.
     ///
     /// # Errors
     ///

@@ -1,12 +1,13 @@
 //! A member whose log is damaged or outdated rejoins its group under a new Raft id, at its start.
 //!
-//! 1. It gets a new identity, in memory. Its files stay as they are until another member with state has accepted it.
+//! 1. It gets a new identity, in memory. Its files stay as they are until another member with state has
+//!    accepted it.
 //! 2. It saves the identity.
 //! 3. It renames its log directory to `raft-retired-<old Raft id>`, and starts with an empty one.
 //! 4. It deletes the retired log once a committed membership change has added it.
 //!
-//! Invariant: a Raft id is never used with an emptied log. After a crash before step 3 the member finds the same log,
-//! and rejoins once more.
+//! Invariant: a Raft id is never used with an emptied log. After a crash before step 3 the member finds the
+//! same log, and rejoins once more.
 
 use std::fs;
 use std::path::Path;
@@ -52,8 +53,8 @@ pub(super) async fn replace_node(
     retire_log(dir, members, old_id)
 }
 
-/// Replaces a member of a fixed list, as `--replace` would. Waits until a member that has the state accepts the old
-/// identity, so that it does not displace a successor that it has already.
+/// Replaces a member of a fixed list, as `--replace` would. Waits until a member that has the state accepts
+/// the old identity, so that it does not displace a successor that it has already.
 ///
 /// # Errors
 ///

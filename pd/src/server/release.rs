@@ -1,12 +1,12 @@
-//! The cluster release, whose requests and formats the members and stores may use. It never decreases, and older
-//! processes cannot join.
+//! The cluster release, whose requests and formats the members and stores may use. It never decreases, and
+//! older processes cannot join.
 //!
 //! A cluster starts at the release of its oldest founder, and rises by itself only as far as
 //! [`Release::OLDEST_COMPATIBLE`], once Rutile's stores have replaced those of TiKV.
 //!
-//! Beyond that, it rises only when an upgrade is finalized. That is one write, under the locks with which stores and nodes
-//! register, so a process that goes back meanwhile either prevents it or is refused. Separate members register without a
-//! lock, and therefore also check their own release while they run.
+//! Beyond that, it rises only when an upgrade is finalized. That is one write, under the locks with which
+//! stores and nodes register, so a process that goes back meanwhile either prevents it or is refused.
+//! Separate members register without a lock, and therefore also check their own release while they run.
 
 use std::sync::Arc;
 
@@ -51,7 +51,8 @@ pub(super) fn check_own(store: &ReplicatedStore) -> Result<()> {
     check(store, Release::current()).map_err(Error::Invalid)
 }
 
-/// Returns the name and the release of each member and store that has not been removed, whether or not it is running.
+/// Returns the name and the release of each member and store that has not been removed, whether or not it is
+/// running.
 fn process_releases(roster: &Roster, leader_state: &LeaderState) -> Vec<(String, Release)> {
     let members: Vec<(String, String)> = if roster.members.is_node {
         let nodes = roster.nodes().into_iter().filter(|node| !node.is_removed);

@@ -180,7 +180,8 @@ impl Roster {
         self.nodes().into_iter().filter(|node| !node.is_removed).map(|node| node.address).collect()
     }
 
-    /// Returns the node that now has the data directory which had this id and incarnation, unless it was removed.
+    /// Returns the node that now has the data directory which had this id and incarnation, unless it was
+    /// removed.
     pub fn current_node(&self, id: u64, incarnation: u64) -> Option<NodeRecord> {
         let lineage = self.node(id).filter(|node| node.incarnation == incarnation)?.lineage();
         self.nodes().into_iter().find(|node| !node.is_removed && node.lineage() == lineage)
@@ -191,7 +192,8 @@ impl Roster {
         self.members.is_node && self.current_node(id, incarnation).is_some_and(|node| node.id != id)
     }
 
-    /// Returns the address of a node that has not been removed. An introduction may be newer than the local state.
+    /// Returns the address of a node that has not been removed. An introduction may be newer than the local
+    /// state.
     pub fn node_address(&self, id: u64) -> Option<String> {
         let record = self.node(id);
         if record.as_ref().is_some_and(|record| record.is_removed) {
@@ -202,7 +204,8 @@ impl Roster {
         introduced.map(|other| other.name.clone()).or(record.map(|record| record.address))
     }
 
-    /// Returns the current Raft id and the peer URL of the member that has a send queue, unless it is unknown.
+    /// Returns the current Raft id and the peer URL of the member that has a send queue, unless it is
+    /// unknown.
     pub fn locate_peer(&self, queue_id: u64) -> Option<(u64, String)> {
         if self.members.is_node {
             return Some((queue_id, self.node_address(queue_id)?));
@@ -245,8 +248,8 @@ impl Roster {
         member.map_or(0, |member| member.raft_id).max(other.successor_id)
     }
 
-    /// Retires this member if it lacks entries that it has acknowledged. The introduction must have been checked,
-    /// because a foreign or removed member is not to be believed.
+    /// Retires this member if it lacks entries that it has acknowledged. The introduction must have been
+    /// checked, because a foreign or removed member is not to be believed.
     pub async fn check_not_outdated(&self, other: &Introduction) -> Result<()> {
         if other.receiver_id != self.members.raft_id() {
             return Ok(());

@@ -328,7 +328,8 @@ async fn schedule_once(roster: &Roster, metrics: &Metrics, leader_state: &Leader
 
 impl PdService {
     /// Serves one store's region heartbeat stream, including commands pushed without a preceding heartbeat.
-    /// Ends when this member loses leadership, or loses its lease in a stall, in which it cannot learn of its successor.
+    /// Ends when this member loses leadership, or loses its lease in a stall, in which it cannot learn of its
+    /// successor.
     pub fn region_heartbeats(
         self: Arc<Self>,
         requests: impl Stream<Item = std::result::Result<RegionHeartbeatRequest, Status>> + Send + 'static,

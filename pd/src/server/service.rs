@@ -151,13 +151,14 @@ impl PdService {
         self.roster.node_addresses()
     }
 
-    /// Sends this node's heartbeat to the leader, through any member if necessary. `addresses` are further nodes to try.
+    /// Sends this node's heartbeat to the leader, through any member if necessary. `addresses` are further
+    /// nodes to try.
     ///
     /// # Errors
     ///
-    /// Returns `Error::Rejected` if this node has been removed from the cluster or also runs at another address, and
-    /// `Error::NoLeader` if no leader responds. If the node is outdated, it restarts the process, or else returns
-    /// `Error::Outdated`.
+    /// Returns `Error::Rejected` if this node has been removed from the cluster or also runs at another
+    /// address, and `Error::NoLeader` if no leader responds. If the node is outdated, it restarts the
+    /// process, or else returns `Error::Outdated`.
     pub async fn send_node_heartbeat(&self, status: NodeStatus, addresses: &[String]) -> PdResult<()> {
         self.heartbeats.send(status, addresses).await
     }

@@ -1,5 +1,5 @@
-//! The `zones` health check: the leader reports the locations whose loss would stop regions or PD, and the stores that
-//! lack a location label.
+//! The `zones` health check: the leader reports the locations whose loss would stop regions or PD, and the
+//! stores that lack a location label.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,8 +38,8 @@ impl Locations {
         })
     }
 
-    /// Returns the locations without which a group that has its voters on these stores has no majority. A group that
-    /// is too small to survive any loss has none, because other checks report it.
+    /// Returns the locations without which a group that has its voters on these stores has no majority. A
+    /// group that is too small to survive any loss has none, because other checks report it.
     fn critical(&self, voters: &[StoreId]) -> BTreeSet<&str> {
         let locations = || voters.iter().filter_map(|id| self.0.get(id)).map(String::as_str);
         let has_half =

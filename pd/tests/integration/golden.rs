@@ -12,14 +12,14 @@
 //! preferred 1 [requested] [unready]
 //! ```
 //!
-//! `candidates` are split keys, each with the percentage of the load before it. `by-load` marks a region's start as made by
-//! a split by load. `split` and `cooled` are the times since its split and since the last report of its load. `earlier` is
-//! the load in the report before that, if it differed.
+//! `candidates` are split keys, each with the percentage of the load before it. `by-load` marks a region's
+//! start as made by a split by load. `split` and `cooled` are the times since its split and since the last
+//! report of its load. `earlier` is the load in the report before that, if it differed.
 //!
 //! A peer is written as its store id. `L` marks the leader, `l` a learner, and `^` and `v` incoming and
-//! demoting voters in a joint state. Sizes are in MiB, rates in tens per second and times in seconds. A disk has
-//! 10 GiB, and a `full` one is just below the low-space threshold. `preferred` names the store on which the leaders
-//! are gathered. `damaged`, `fenced` and `blocked` name a region whose peer the store reports as
+//! demoting voters in a joint state. Sizes are in MiB, rates in tens per second and times in seconds. A disk
+//! has 10 GiB, and a `full` one is just below the low-space threshold. `preferred` names the store on which
+//! the leaders are gathered. `damaged`, `fenced` and `blocked` name a region whose peer the store reports as
 //! broken; a `blocked` one is fenced and must wait.
 
 use std::path::Path;

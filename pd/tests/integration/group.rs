@@ -87,7 +87,8 @@ impl Group {
         self.dir.path().join(id.to_string())
     }
 
-    /// Flips a bit in each of a member's files whose name starts with `prefix`, unless it has just been removed.
+    /// Flips a bit in each of a member's files whose name starts with `prefix`, unless it has just been
+    /// removed.
     fn damage(&self, id: u64, prefix: &str) {
         for entry in std::fs::read_dir(self.path(id)).unwrap().map(Result::unwrap) {
             let name = entry.file_name().into_string().unwrap();

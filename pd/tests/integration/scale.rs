@@ -1,5 +1,5 @@
-//! A real PD server with many simulated stores and regions. `SCALE_REGIONS=1000000` runs it at full size and prints
-//! the longest wait for a timestamp.
+//! A real PD server with many simulated stores and regions. `SCALE_REGIONS=1000000` runs it at full size and
+//! prints the longest wait for a timestamp.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -152,10 +152,12 @@ pub struct PlaygroundArgs {
     /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub root_password_file: Option<PathBuf>,
-    /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents logins.
+    /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents
+    /// logins.
     #[arg(long)]
     pub ignore_stored_variables: bool,
-    /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost root password.
+    /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost
+    /// root password.
     #[arg(long)]
     pub skip_grant_tables: bool,
     /// Letter case of database and table names in a new cluster, as in MySQL: 0, 1 or 2 [default: 0].
@@ -169,8 +171,8 @@ pub struct StartArgs {
     /// Options common to all servers.
     #[command(flatten)]
     pub common: CommonArgs,
-    /// The cluster's first nodes, the same on every node. A port is that node's --pd-port. Without it, an empty
-    /// data directory becomes a new cluster.
+    /// The cluster's first nodes, the same on every node. A port is that node's --pd-port. Without it, an
+    /// empty data directory becomes a new cluster.
     #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
     pub join: Option<Vec<String>>,
     /// Data directory, which may be a playground's [default: ./rutile-data].
@@ -200,10 +202,12 @@ pub struct StartArgs {
     /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub root_password_file: Option<PathBuf>,
-    /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents logins.
+    /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents
+    /// logins.
     #[arg(long)]
     pub ignore_stored_variables: bool,
-    /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost root password.
+    /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost
+    /// root password.
     #[arg(long)]
     pub skip_grant_tables: bool,
     /// Letter case of database and table names in a new cluster, as in MySQL: 0, 1 or 2 [default: 0].
@@ -287,10 +291,12 @@ pub struct SqlArgs {
     /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
     #[arg(long, value_name = "FILE")]
     pub root_password_file: Option<PathBuf>,
-    /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents logins.
+    /// Ignore the values that SET GLOBAL and SET PERSIST have stored, for example to undo one that prevents
+    /// logins.
     #[arg(long)]
     pub ignore_stored_variables: bool,
-    /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost root password.
+    /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost
+    /// root password.
     #[arg(long)]
     pub skip_grant_tables: bool,
     /// Letter case of database and table names in a new cluster, as in MySQL: 0, 1 or 2 [default: 0].
@@ -361,7 +367,8 @@ pub enum CtlCommand {
     },
     /// Show the GC safe point and everything that holds it back.
     Gc,
-    /// Read all files of the stores to find damage, which they then repair. Exits with status 1 if there was any.
+    /// Read all files of the stores to find damage, which they then repair. Exits with status 1 if there was
+    /// any.
     Verify {
         /// Only this store. Otherwise the placement driver members also write their files again.
         #[arg(long, value_name = "ID")]
@@ -397,7 +404,8 @@ pub enum UpgradeCommand {
 pub enum NodeCommand {
     /// Check whether a node can be stopped now without interrupting the service. Exits with status 1 if not.
     CanStop {
-        /// The node's id, host or PD address. With separate roles, the host or address of a store or PD member.
+        /// The node's id, host or PD address. With separate roles, the host or address of a store or PD
+        /// member.
         node: String,
         /// Wait until it can.
         #[arg(long)]

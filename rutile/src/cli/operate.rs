@@ -71,7 +71,8 @@ pub struct BackupArgs {
     /// Have the cluster repeat the backup at this interval, such as 30m, 6h or 1d.
     #[arg(long, value_name = "PERIOD", value_parser = period_s)]
     pub every: Option<u64>,
-    /// Interval between the full backups of --continuous or --incremental --every [default: the retention, at most 7d].
+    /// Interval between the full backups of --continuous or --incremental --every [default: the retention, at
+    /// most 7d].
     #[arg(long, value_name = "PERIOD", value_parser = period_s)]
     pub full_every: Option<u64>,
     /// Delete what is not needed to restore the times within this period, such as 14d.
@@ -146,7 +147,8 @@ pub enum ExportFormat {
 /// Options of an export.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
-    /// Empty destination: `s3://bucket/dir`, `gs://…`, `az://…`, or `file:///dir` on the SQL server's machine.
+    /// Empty destination: `s3://bucket/dir`, `gs://…`, `az://…`, or `file:///dir` on the SQL server's
+    /// machine.
     #[arg(value_name = "URL")]
     pub place: String,
     /// Format of the files.
@@ -219,7 +221,8 @@ pub struct RecoverArgs {
     /// Data directory of a surviving node or playground. It can be repeated, as can the next two flags.
     #[arg(long, value_name = "DIR", required_unless_present_any = ["pd_dir", "kv_dir", "reports"])]
     pub data_dir: Vec<PathBuf>,
-    /// Data directory of a surviving placement driver. Without any store, only the placement driver is recovered.
+    /// Data directory of a surviving placement driver. Without any store, only the placement driver is
+    /// recovered.
     #[arg(long, value_name = "DIR")]
     pub pd_dir: Vec<PathBuf>,
     /// Data directory of a surviving store.

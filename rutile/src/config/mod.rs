@@ -146,7 +146,8 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// Address to listen on. If empty, it is derived from `advertise-host` or `join`.
     pub host: String,
-    /// Name or address at which other processes reach this node. If empty, it is derived from `host` or `join`.
+    /// Name or address at which other processes reach this node. If empty, it is derived from `host` or
+    /// `join`.
     pub advertise_host: String,
     /// Port for the MySQL protocol.
     pub sql_port: u16,
@@ -304,8 +305,8 @@ pub fn load_sql(args: &SqlArgs) -> Result<rutile_engine::config::Config> {
     Ok(config)
 }
 
-/// Reads a TOML file whose top level stands for the table `root` of a node's file. Returns the defaults if there is no path.
-/// The keys of [`Resources`] are skipped.
+/// Reads a TOML file whose top level stands for the table `root` of a node's file. Returns the defaults if
+/// there is no path. The keys of [`Resources`] are skipped.
 ///
 /// # Errors
 ///

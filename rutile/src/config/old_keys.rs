@@ -57,8 +57,8 @@ pub fn remove(file: &mut Table, root: &str) -> Vec<String> {
     REMOVED.iter().filter_map(remove).collect()
 }
 
-/// Gives the old keys of a file their new names. `root` is the table that the file's top level stands for, such as `sql`, or
-/// empty. Returns whether there were any.
+/// Gives the old keys of a file their new names. `root` is the table that the file's top level stands for,
+/// such as `sql`, or empty. Returns whether there were any.
 ///
 /// # Errors
 ///

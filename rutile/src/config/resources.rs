@@ -1,7 +1,8 @@
-//! The settings that belong to the process as a whole, whatever roles it runs: its memory limit, its spill files and its
-//! master key.
+//! The settings that belong to the process as a whole, whatever roles it runs: its memory limit, its spill
+//! files and its master key.
 //!
-//! The defaults of other settings derive from the memory limit, so these are read before the rest of the file.
+//! The defaults of other settings derive from the memory limit, so these are read before the rest of the
+//! file.
 
 use std::path::{Path, PathBuf};
 
@@ -31,8 +32,8 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Loads the settings from a file and flags, and sets the memory limit of the process. Call it before loading the
-    /// rest of the configuration.
+    /// Loads the settings from a file and flags, and sets the memory limit of the process. Call it before
+    /// loading the rest of the configuration.
     ///
     /// # Errors
     ///
@@ -80,7 +81,8 @@ impl Resources {
         install_master_key(self.encryption_key.as_deref())
     }
 
-    /// Closes an empty data directory to other users, and starts to report the configured paths that are open to them.
+    /// Closes an empty data directory to other users, and starts to report the configured paths that are open
+    /// to them.
     pub fn protect_files(&self, data_dir: Option<&Path>, sql: Option<&rutile_engine::config::Config>) {
         let mut paths = Vec::new();
         if let Some(dir) = data_dir {
@@ -117,7 +119,8 @@ pub(crate) fn install_master_key(option: Option<&str>) -> Result<Option<MasterKe
     Ok(Some(key))
 }
 
-/// Returns the spill directory of a process without a data directory. `/tmp` comes last, because it is often in memory.
+/// Returns the spill directory of a process without a data directory. `/tmp` comes last, because it is often
+/// in memory.
 fn system_spill_dir() -> PathBuf {
     let on_disk = Path::new("/var/tmp");
     if std::env::var_os("TMPDIR").is_none() && tempfile::tempfile_in(on_disk).is_ok() {

@@ -29,8 +29,8 @@ async fn call<T: DeserializeOwned>(
     serde_json::from_value(response).map_err(|error| error.to_string())
 }
 
-/// Verifies the files of one store, or those of all stores and PD members. It takes one store at a time, because a store
-/// that finds damage restarts.
+/// Verifies the files of one store, or those of all stores and PD members. It takes one store at a time,
+/// because a store that finds damage restarts.
 ///
 /// # Errors
 ///

@@ -42,7 +42,8 @@ struct Pd {
     is_forwarding: bool,
 }
 
-/// Runs one command. It starts over if the PD leader changes, which PD also does by itself to follow the load.
+/// Runs one command. It starts over if the PD leader changes, which PD also does by itself to follow the
+/// load.
 ///
 /// # Errors
 ///

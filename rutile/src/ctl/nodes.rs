@@ -104,7 +104,8 @@ impl Pd {
     }
 }
 
-/// Checks whether a node can be stopped, and prints the reasons if not. With `wait`, repeats that until it can.
+/// Checks whether a node can be stopped, and prints the reasons if not. With `wait`, repeats that until it
+/// can.
 pub(super) async fn can_stop(endpoints: &[String], name: &str, wait: bool) -> Result<()> {
     // A member has just answered, so only its leader can be missing.
     let client = Client::connect(endpoints).await.map_err(|_| Error::NoPdLeader)?;

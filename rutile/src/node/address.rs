@@ -51,8 +51,8 @@ fn source_ip(peer: IpAddr) -> Option<IpAddr> {
 }
 
 impl NodeAddresses {
-    /// Resolves the addresses. Without a host, the node takes its entry of the `--join` list, or the interface that
-    /// leads to the listed nodes, or 127.0.0.1.
+    /// Resolves the addresses. Without a host, the node takes its entry of the `--join` list, or the
+    /// interface that leads to the listed nodes, or 127.0.0.1.
     ///
     /// # Errors
     ///

@@ -1,5 +1,5 @@
-//! Keeps a node's `/ready` failing from its start until it has caught up, so that a rolling restart does not go on to
-//! the next node too early. A later lag does not make it unready again.
+//! Keeps a node's `/ready` failing from its start until it has caught up, so that a rolling restart does not
+//! go on to the next node too early. A later lag does not make it unready again.
 
 use std::time::{Duration, Instant};
 
@@ -13,11 +13,12 @@ use rutile_proto::ids::StoreId;
 use tokio::task::JoinHandle;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Time after which a node counts as caught up unless it is reported as behind. Otherwise one region without a majority
-/// would keep every restarted node out of the load balancer.
+/// Time after which a node counts as caught up unless it is reported as behind. Otherwise one region without
+/// a majority would keep every restarted node out of the load balancer.
 const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Reports `catching-up` from now on, until the returned task ends. `member` is the name of the node's PD member.
+/// Reports `catching-up` from now on, until the returned task ends. `member` is the name of the node's PD
+/// member.
 pub(super) fn start(client: Client, store: StoreId, member: String) -> JoinHandle<()> {
     let registration = rutile_health::register(|findings| {
         findings

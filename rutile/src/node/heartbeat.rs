@@ -1,5 +1,5 @@
-//! A node's heartbeats. They report its store and its SQL server to the PD leader, and tell the SQL server whether the
-//! node is the [preferred one](rutile_pd::schedule::affinity).
+//! A node's heartbeats. They report its store and its SQL server to the PD leader, and tell the SQL server
+//! whether the node is the [preferred one](rutile_pd::schedule::affinity).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +31,8 @@ impl SqlState {
         self.instance.get_or_init(|| Arc::clone(instance));
     }
 
-    /// Tells PD at once that the node is stopping, so that another one is preferred before the clients must leave.
+    /// Tells PD at once that the node is stopping, so that another one is preferred before the clients must
+    /// leave.
     pub fn announce_stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
         self.changed.notify_one();

@@ -1,7 +1,7 @@
 //! `rutile start`: a node, which runs a PD member, a store and a SQL server in one process.
 //!
-//! The SQL server calls the local store and PD leader directly, and other nodes over gRPC. PD and the store run on a
-//! runtime of their own, so that busy statements cannot delay Raft messages or heartbeats.
+//! The SQL server calls the local store and PD leader directly, and other nodes over gRPC. PD and the store
+//! run on a runtime of their own, so that busy statements cannot delay Raft messages or heartbeats.
 //!
 //! The data directory has the layout of a playground's with one store.
 

@@ -6,8 +6,8 @@
 //! | Plan | The reports of all surviving machines | A `RecoveryPlan`, with a summary of what may be lost |
 //! | Apply | The plan, and the data directories of one machine | Directories that start in a new timeline |
 //!
-//! With one surviving machine, one command takes all three steps. Otherwise the operator copies the reports and the
-//! plan as JSON files, so the recovery needs no network, certificates or timeouts.
+//! With one surviving machine, one command takes all three steps. Otherwise the operator copies the reports
+//! and the plan as JSON files, so the recovery needs no network, certificates or timeouts.
 
 mod plan;
 mod scratch;
@@ -41,8 +41,8 @@ struct Versioned<T> {
 ///
 /// # Errors
 ///
-/// Fails if a directory is not a data directory or is in use, a file cannot be read or written, the survivors are not
-/// enough for a plan, or a directory does not match the plan.
+/// Fails if a directory is not a data directory or is in use, a file cannot be read or written, the survivors
+/// are not enough for a plan, or a directory does not match the plan.
 pub async fn run(args: &RecoverArgs) -> Result<()> {
     if args.reports.is_empty() {
         run_on_directories(args).await?;

@@ -151,7 +151,8 @@ fn check_reports(
     }
 }
 
-/// Returns the tables in the catalog of the new timeline. Each name counts only if it is from its record's successor.
+/// Returns the tables in the catalog of the new timeline. Each name counts only if it is from its record's
+/// successor.
 fn table_names(plan: &Plan, mut names: Vec<(StoreId, CatalogName)>) -> Vec<TableName> {
     names.retain(|(store_id, name)| {
         let key = KeyRange::point(&txn_pd_key(&name.key));
@@ -191,7 +192,8 @@ mod tests {
         Report { members: vec![member], ..Report::default() }
     }
 
-    /// Returns a replica of the tables with the IDs `start..end`, where 0 is unbounded, in a region of `voters` peers.
+    /// Returns a replica of the tables with the IDs `start..end`, where 0 is unbounded, in a region of
+    /// `voters` peers.
     fn replica(start: i64, end: i64, voters: u64) -> Replica {
         let bound = |id: i64| if id == 0 { Vec::new() } else { txn_pd_key(&table_range(id).0) };
         let voters: Vec<PeerId> = (1..=voters).map(PeerId).collect();

@@ -1,7 +1,7 @@
 //! Scratch copies of data directories for a dry run, because even opening a store writes to its files.
 //!
-//! A copy lies within the original, so that SST files, which never change, can be hard links. It needs about as much
-//! space as the Raft log.
+//! A copy lies within the original, so that SST files, which never change, can be hard links. It needs about
+//! as much space as the Raft log.
 
 use std::fs;
 use std::io::Result;

@@ -21,7 +21,8 @@ pub(crate) const MEMBER_MARKER: &str = "member.toml";
 pub(super) struct Survivors {
     members: Vec<Member>,
     stores: Vec<StoppedStore>,
-    /// In a dry run, the copies that the fields above use, each with the lock of its original. They are dropped last.
+    /// In a dry run, the copies that the fields above use, each with the lock of its original. They are
+    /// dropped last.
     copies: Vec<(TempDir, Option<File>)>,
 }
 

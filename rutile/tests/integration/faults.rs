@@ -116,8 +116,8 @@ async fn forward(mut client: TcpStream, store: SocketAddr, state: Shared) -> std
 
 /// Returns a client that is connected to the store through the proxy, at least until the next cut.
 ///
-/// The store registers its own address again every ten seconds, and a client asks for the address after a cut. Each
-/// case therefore needs a new client.
+/// The store registers its own address again every ten seconds, and a client asks for the address after a
+/// cut. Each case therefore needs a new client.
 async fn client_behind(proxy: &Proxy, playground: &Playground) -> Client {
     loop {
         register(proxy, playground).await;

@@ -10,7 +10,8 @@ use rutile_proto::kvrpcpb::{CommandPri, MvccGetByKeyRequest};
 
 use crate::support::*;
 
-/// Returns whether the only version of a key is stored in its write record rather than in the `default` family.
+/// Returns whether the only version of a key is stored in its write record rather than in the `default`
+/// family.
 async fn is_inline(transport: &GrpcTransport, client: &Client, key: &Bytes) -> bool {
     let is_inline = Cell::new(None);
     until("the key has a write record", || async {

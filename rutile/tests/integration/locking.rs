@@ -535,7 +535,8 @@ async fn optimistic_autocommit_gives_up_at_the_first_lock() {
             matches!(result, Err(Error::WriteConflict { .. })) && reader.is_ended(),
             "{name}: {result:?}"
         );
-        // The first key is a duplicate, and the second is prewritten in another region before it is rolled back.
+        // The first key is a duplicate, and the second is prewritten in another region before it is rolled
+        // back.
         for blocked in [40, 45] {
             let writer = client.begin(options.clone()).await.unwrap();
             writer.insert(keys[0].clone(), "new").unwrap();

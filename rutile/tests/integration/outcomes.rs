@@ -1,4 +1,5 @@
-//! The outcome and the order of commits whose requests are lost or late, and the locks of clients that have failed.
+//! The outcome and the order of commits whose requests are lost or late, and the locks of clients that have
+//! failed.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -472,7 +473,8 @@ async fn every_protocol_takes_one_timestamp_to_commit() {
     playground.shutdown().await;
 }
 
-/// Writes the parent `keys[2]` in a region of its own, and begins a transaction that shares it and writes the other keys.
+/// Writes the parent `keys[2]` in a region of its own, and begins a transaction that shares it and writes the
+/// other keys.
 async fn insert_children(client: &Client, options: TxnOptions, keys: &[Bytes; 3]) -> Transaction {
     client.split_region(&keys[2]).await.unwrap();
     write(client, optimistic(), &keys[2..], "parent").await.unwrap();

@@ -299,9 +299,10 @@ fn client_without_redirects(options: &ClientOptions) -> reqwest::Result<reqwest:
 
 /// An HTTP client that adjusts three kinds of response:
 ///
-/// - One with `Content-Range` is partial. `rclone serve s3` answers a range request with the right bytes but status
-///   200 instead of 206, which `object_store` rejects.
-/// - A refusal names this machine's clock if that is wrong. `object_store` signs with it, and accepts no other time.
+/// - One with `Content-Range` is partial. `rclone serve s3` answers a range request with the right bytes but
+///   status 200 instead of 206, which `object_store` rejects.
+/// - A refusal names this machine's clock if that is wrong. `object_store` signs with it, and accepts no
+///   other time.
 /// - A redirect that was not followed names the reason.
 #[derive(Debug)]
 struct BucketClient(HttpClient);

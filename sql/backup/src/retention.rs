@@ -1,8 +1,10 @@
 //! Deletes the backups that are older than a retention period, and the files of backups that never finished.
 //!
-//! - A location is cut at a full backup that no other segment crosses. Nothing after it depends on anything before it.
-//! - Manifests are deleted newest first, and before any data. Whenever the deletion stops, every segment that is still
-//!   listed can therefore be restored. The data that is left has no manifest, and goes with the next orphans.
+//! - A location is cut at a full backup that no other segment crosses. Nothing after it depends on anything
+//!   before it.
+//! - Manifests are deleted newest first, and before any data. Whenever the deletion stops, every segment that
+//!   is still listed can therefore be restored. The data that is left has no manifest, and goes with the next
+//!   orphans.
 //! - A backup in progress keeps what it builds on, by its service safe point or its task.
 //! - A restore, which may run in another cluster, keeps everything, by an object in `readers/`.
 //! - Only names of the forms that a backup writes are deleted.

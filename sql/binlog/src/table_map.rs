@@ -12,7 +12,8 @@ use crate::value::ColumnFormat;
 
 /// The flag that every MySQL version since 5.1 sets.
 const EXACT_BIT_LENGTHS: u16 = 0x01;
-/// The table has a generated invisible primary key. Without the flag, a replica takes the key to be its own addition.
+/// The table has a generated invisible primary key. Without the flag, a replica takes the key to be its own
+/// addition.
 const GENERATED_KEY: u16 = 0x04;
 
 /// Types of optional metadata fields.

@@ -1,11 +1,12 @@
 //! History: the one gate through which statements read the past.
 //!
 //! - A time is admitted only for an account that [reaches it](SecurityContext::reaches_past).
-//! - A time is admitted only within the history retention, and only if this server's service safe point protects it. The
-//!   snapshot is opened before that check, so the GC safe point cannot pass it until the last [`History`] is dropped.
-//! - The data of a table that was dropped, truncated or rebuilt is kept until the GC safe point has passed that, unless it
-//!   is purged. Purged data would read as an empty table, so a reader calls [`History::check_intact`] before it reads, and
-//!   again before it reports success.
+//! - A time is admitted only within the history retention, and only if this server's service safe point
+//!   protects it. The snapshot is opened before that check, so the GC safe point cannot pass it until the
+//!   last [`History`] is dropped.
+//! - The data of a table that was dropped, truncated or rebuilt is kept until the GC safe point has passed
+//!   that, unless it is purged. Purged data would read as an empty table, so a reader calls
+//!   [`History::check_intact`] before it reads, and again before it reports success.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,9 +6,10 @@
 //!
 //! **Invariants:**
 //!
-//! - The IDs change only under the table's exclusive metadata lock. No transaction then holds a row lock, a write or a
-//!   definition that refers to the old IDs.
-//! - The counters are committed in the same transaction as the IDs, so a crash cannot make the table repeat a value.
+//! - The IDs change only under the table's exclusive metadata lock. No transaction then holds a row lock, a
+//!   write or a definition that refers to the old IDs.
+//! - The counters are committed in the same transaction as the IDs, so a crash cannot make the table repeat a
+//!   value.
 
 use std::sync::Arc;
 

@@ -425,7 +425,8 @@ impl Membership {
         self.has_lease() && self.lease().expirations == lease.expirations
     }
 
-    /// Reads the registry, and divides the cluster's tasks among its servers. A server without a lease assigns nothing.
+    /// Reads the registry, and divides the cluster's tasks among its servers. A server without a lease
+    /// assigns nothing.
     ///
     /// # Errors
     ///

@@ -90,7 +90,8 @@ impl TaskAssignment {
 pub enum FailoverDelay {
     /// Until the server is unresponsive, which takes 2 s.
     UntilUnresponsive,
-    /// Until the server's lease has expired, which takes 6 s. This suits jobs whose takeover discards much work.
+    /// Until the server's lease has expired, which takes 6 s. This suits jobs whose takeover discards much
+    /// work.
     UntilLeaseExpires,
 }
 

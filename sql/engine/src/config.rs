@@ -27,7 +27,8 @@ pub struct Config {
     /// Memory quota of one statement, the default of `rutile_mem_quota_query`. Capped at half of the total
     /// quota.
     pub memory_quota_query: ByteSize,
-    /// Memory quota of all statements together. 0B means half of `memory-limit`. Capped at three quarters of it.
+    /// Memory quota of all statements together. 0B means half of `memory-limit`. Capped at three quarters of
+    /// it.
     pub memory_quota_total: ByteSize,
     /// Time for which a server keeps accepting connections after SIGTERM while `/ready` fails. It is
     /// skipped if no client is connected and no load balancer checks `/ready`.
@@ -35,22 +36,24 @@ pub struct Config {
     /// Maximum time that a shutdown then waits for open transactions. A playground and Ctrl-C wait only
     /// for running statements.
     pub graceful_shutdown: ReadableDuration,
-    /// Time for which old row versions stay readable, until `SET GLOBAL rutile_history_retention` overrides it.
+    /// Time for which old row versions stay readable, until `SET GLOBAL rutile_history_retention` overrides
+    /// it.
     pub gc_life_time: ReadableDuration,
     /// Directory that LOAD DATA INFILE (without LOCAL) may read. If unset, no path is allowed; if empty, any
     /// path is.
     pub secure_file_priv: Option<String>,
-    /// Directory that the `file://` locations of BACKUP, RESTORE and EXPORT must be in. If unset, a playground
-    /// allows any path and a SQL server allows none.
+    /// Directory that the `file://` locations of BACKUP, RESTORE and EXPORT must be in. If unset, a
+    /// playground allows any path and a SQL server allows none.
     pub backup_dir: Option<PathBuf>,
     /// Buckets and endpoints that BACKUP, RESTORE and EXPORT may use, such as
     /// `["s3://backups/prod", "https://minio.internal:9000"]`. If unset, all are allowed.
     pub backup_allowlist: Option<Vec<String>>,
-    /// Letter case of database and table names in a new cluster: 0 (the default) distinguishes it, 1 stores names in lower
-    /// case, 2 keeps but ignores it. An existing cluster keeps its value, and a server with another one refuses to start.
+    /// Letter case of database and table names in a new cluster: 0 (the default) distinguishes it, 1 stores
+    /// names in lower case, 2 keeps but ignores it. An existing cluster keeps its value, and a server with
+    /// another one refuses to start.
     pub lower_case_table_names: Option<NameCase>,
-    /// Whether the cluster's binary log is enabled at startup, like `SET GLOBAL rutile_binlog = ON`. If false, the
-    /// log stays as it is.
+    /// Whether the cluster's binary log is enabled at startup, like `SET GLOBAL rutile_binlog = ON`. If
+    /// false, the log stays as it is.
     pub binlog: bool,
     /// Whether the slow query log is enabled at startup, like `SET GLOBAL slow_query_log = ON`.
     pub slow_query_log: bool,
@@ -59,8 +62,8 @@ pub struct Config {
     pub slow_query_log_file: Option<PathBuf>,
     /// Slow query threshold: `long_query_time`.
     pub long_query_time: ReadableDuration,
-    /// Path of the audit log. Defaults to `audit.log` in the data directory of a node or playground; otherwise audit
-    /// events go to the server log.
+    /// Path of the audit log. Defaults to `audit.log` in the data directory of a node or playground;
+    /// otherwise audit events go to the server log.
     pub audit_log_file: Option<PathBuf>,
     /// File with the initial password for root, applied if root has none. Falls back to the environment
     /// variable `RUTILE_ROOT_PASSWORD`. If neither is set, a new cluster's server that listens on a
@@ -69,7 +72,8 @@ pub struct Config {
     /// Networks of the load balancers that may pass on a client's address with the PROXY protocol, such as
     /// `["10.42.0.0/24"]`.
     pub proxy_protocol_networks: Vec<Network>,
-    /// Logs in every client on the loopback interface as root, and refuses all others. For resetting a lost root password.
+    /// Logs in every client on the loopback interface as root, and refuses all others. For resetting a lost
+    /// root password.
     pub skip_grant_tables: bool,
     /// Ignores the values that SET GLOBAL and SET PERSIST stored before this start, including `read_only`.
     pub ignore_stored_variables: bool,
@@ -94,8 +98,8 @@ pub struct TlsConfig {
     pub cert: Option<PathBuf>,
     /// Private key in PEM form.
     pub key: Option<PathBuf>,
-    /// CA certificates in PEM format that verify the clients of accounts with `REQUIRE X509`, `SUBJECT`, `ISSUER` or
-    /// `CIPHER`. Defaults to the cluster's CA.
+    /// CA certificates in PEM format that verify the clients of accounts with `REQUIRE X509`, `SUBJECT`,
+    /// `ISSUER` or `CIPHER`. Defaults to the cluster's CA.
     pub ca: Option<PathBuf>,
     /// Rejects unencrypted connections.
     pub require: bool,

@@ -20,7 +20,8 @@ use crate::job_list;
 use crate::replica::{Acceptor, Replication};
 use crate::ttl::RowExpiry;
 
-/// Starts the jobs of the binary log. They come first, because turning the log on at startup waits for its sequencer.
+/// Starts the jobs of the binary log. They come first, because turning the log on at startup waits for its
+/// sequencer.
 pub fn start_binlog(instance: &Instance) -> Vec<JoinHandle<()>> {
     let kinds: Vec<Arc<dyn JobKind>> = vec![
         Arc::new(BinlogSequencer { binlog: Arc::clone(&instance.binlog), server_version: VERSION }),
@@ -29,8 +30,8 @@ pub fn start_binlog(instance: &Instance) -> Vec<JoinHandle<()>> {
     spawn_runners(instance, kinds)
 }
 
-/// Starts the other jobs, and returns the tasks that a shutdown aborts. The transactions of row expiry are registered
-/// in `connections`, and `acceptor` serves the connections of replication.
+/// Starts the other jobs, and returns the tasks that a shutdown aborts. The transactions of row expiry are
+/// registered in `connections`, and `acceptor` serves the connections of replication.
 pub fn start(instance: &Arc<Instance>, connections: TaskTracker, acceptor: Acceptor) -> Vec<JoinHandle<()>> {
     job_list::serve(instance);
     let catalog = &instance.catalog;

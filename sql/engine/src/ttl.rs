@@ -1,8 +1,10 @@
-//! Row expiry (`TTL`). Its scheduler is a [job](rutile_cluster::jobs) that one SQL server runs for all tables.
+//! Row expiry (`TTL`). Its scheduler is a [job](rutile_cluster::jobs) that one SQL server runs for all
+//! tables.
 //!
-//! A [`TtlJob`] is one pass over a table. It proceeds in steps, each of which scans a part of the table, deletes the expired
-//! rows in small transactions, and stores the job's record. Tables take turns after each step. Nothing here decides
-//! whether a row may be deleted: [`expire`] checks that under its lock, so servers may overlap and steps may repeat.
+//! A [`TtlJob`] is one pass over a table. It proceeds in steps, each of which scans a part of the table,
+//! deletes the expired rows in small transactions, and stores the job's record. Tables take turns after each
+//! step. Nothing here decides whether a row may be deleted: [`expire`] checks that under its lock, so servers
+//! may overlap and steps may repeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,10 +41,11 @@ const STEP_TIME_MAX: Duration = Duration::from_secs(10);
 /// The longest rest after a scan or a transaction.
 const REST_MAX: Duration = Duration::from_secs(2);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
-/// A record that is further ahead of the cluster time than this is from before the clocks were set back. The queue is
-/// rebuilt at the same interval.
+/// A record that is further ahead of the cluster time than this is from before the clocks were set back. The
+/// queue is rebuilt at the same interval.
 const AHEAD_MS_MAX: i64 = 60_000;
-/// The errors of a step that need no attention: a full server, lock conflicts, `read_only`, KILL and schema changes.
+/// The errors of a step that need no attention: a full server, lock conflicts, `read_only`, KILL and schema
+/// changes.
 const EXPECTED_ERRORS: [u16; 7] = [1040, 1205, 1213, 1290, 1317, 8027, 8028];
 
 /// Returns the job that a table with this definition goes on with, unless it must start over.
@@ -96,7 +99,8 @@ impl Schedule {
 pub struct RowExpiry {
     instance: Arc<Instance>,
     connections: TaskTracker,
-    /// Whether the running attempt knows of stored records. It has to delete them even if no table has a TTL any more.
+    /// Whether the running attempt knows of stored records. It has to delete them even if no table has a TTL
+    /// any more.
     has_records: AtomicBool,
 }
 
@@ -262,7 +266,8 @@ impl RowExpiry {
     }
 }
 
-/// Leaves the machine to others after working for some time, and for longer if it is busy. No locks are held meanwhile.
+/// Leaves the machine to others after working for some time, and for longer if it is busy. No locks are held
+/// meanwhile.
 async fn rest(worked: Duration) {
     let factor: u32 = if background::has_idle_cpu() { 1 } else { 4 };
     tokio::time::sleep((worked * factor).min(REST_MAX)).await;

@@ -38,8 +38,8 @@ macro_rules! errors {
                 }
             }
 
-            /// Returns whether the error concerns the computation of a value, rather than a lock, a limit or the
-            /// statement as a whole.
+            /// Returns whether the error concerns the computation of a value, rather than a lock, a limit or
+            /// the statement as a whole.
             pub fn is_evaluation(&self) -> bool {
                 match self {
                     $($( Error::$name { .. } => $is_evaluation, )+)+

@@ -4,8 +4,9 @@
 //! its messages are all generated from that entry, so every variant has a number. Numbers from 8000 up have
 //! no MySQL counterpart; they follow other MySQL-compatible distributed databases, such as TiDB.
 //!
-//! Expressions return a `Result` for each value, so the fields of an entry take at most 72 bytes. A crate of the SQL
-//! layer that has its own error type implements the conversion to [`Error`]. The errors of lower layers are converted here.
+//! Expressions return a `Result` for each value, so the fields of an entry take at most 72 bytes. A crate of
+//! the SQL layer that has its own error type implements the conversion to [`Error`]. The errors of lower
+//! layers are converted here.
 
 #[macro_use]
 mod generate;
@@ -304,7 +305,8 @@ errors! {
     FkCannotChangeEngine => 3776u16, "HY000", "Cannot change table's storage engine because the table participates in a foreign key constraint.";
     ForeignKeyWithAtomicCreateSelect => 3978u16, "HY000", "Foreign key creation is not allowed with CREATE TABLE as SELECT and CREATE TABLE with START TRANSACTION statement.";
 
-    // Expressions in table definitions: defaults, generated columns, functional indexes and check constraints.
+    // Expressions in table definitions: defaults, generated columns, functional indexes and check
+    // constraints.
     GeneratedColumnFunctionIsNotAllowed { column: String } => 3102u16, "HY000", "Expression of generated column '{column}' contains a disallowed function.";
     DataTruncatedFunctionalIndex { index: String, row: usize } => 3751u16, "22018", "Data truncated for functional index '{index}' at row {row}";
     DataOutOfRangeFunctionalIndex { index: String, row: usize } => 3752u16, "22018", "Value is out of range for functional index '{index}' at row {row}";
@@ -533,8 +535,8 @@ errors! {
     // Transactions and execution.
     LockWaitTimeout => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction";
     Deadlock => 1213u16, "40001", "Deadlock found when trying to get lock; try restarting transaction";
-    /// A lock of the transaction was lost or expired. It is rolled back like a deadlock victim, and has the same number
-    /// so that applications retry it.
+    /// A lock of the transaction was lost or expired. It is rolled back like a deadlock victim, and has the
+    /// same number so that applications retry it.
     LockLost => 1213u16, "40001", "A lock that the transaction held was lost; try restarting transaction";
     QueryInterrupted => 1317u16, "70100", "Query execution was interrupted";
     TransactionInProgress => 1568u16, "25001", "Transaction characteristics can't be changed while a transaction is in progress";
@@ -914,7 +916,8 @@ impl Error {
         Error::Internal { message: message.into() }
     }
 
-    /// Converts the failure of a spill file: error 1114 if there is no more room, otherwise an internal error.
+    /// Converts the failure of a spill file: error 1114 if there is no more room, otherwise an internal
+    /// error.
     pub fn spill(error: std::io::Error) -> Error {
         if rutile_base::spill::is_full(&error) {
             Error::RecordFileFull { table: "temporary files; see spill-limit".into() }

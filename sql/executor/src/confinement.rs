@@ -2,7 +2,8 @@
 
 use std::path::{Component, Path, PathBuf};
 
-/// Returns whether `file` is within `directory` once symbolic links and `..` are resolved. Neither has to exist.
+/// Returns whether `file` is within `directory` once symbolic links and `..` are resolved. Neither has to
+/// exist.
 #[must_use]
 pub fn contains(directory: &Path, file: &Path) -> bool {
     match (resolve(directory), resolve(file)) {

@@ -5,7 +5,8 @@ use rutile_client::spill::{SpillConfig, SpillMap};
 
 use rutile_error::Result;
 
-/// A set of keys that spills to local disk. It is charged to the memory budget of the process, not to a statement.
+/// A set of keys that spills to local disk. It is charged to the memory budget of the process, not to a
+/// statement.
 ///
 /// The methods fail if a spill file cannot be written or read.
 #[derive(Default)]
@@ -18,7 +19,8 @@ impl KeySet {
         Ok(is_present)
     }
 
-    /// Adds a key, and returns whether it is new. The key is copied, because it may share the buffer of a whole response.
+    /// Adds a key, and returns whether it is new. The key is copied, because it may share the buffer of a
+    /// whole response.
     pub fn insert(&mut self, key: &[u8]) -> Result<bool> {
         let is_new = !self.contains(key)?;
         if is_new {

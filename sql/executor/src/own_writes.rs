@@ -1,8 +1,9 @@
 //! Makes a transaction's snapshot of the indexes agree with the rows that it has written.
 //!
 //! A transaction updates the newest version of a row, and its buffered index changes are relative to that
-//! version. If the snapshot holds an older version, the indexes would show that version's entries, and lack the
-//! entries that the update left unchanged. As in InnoDB, the transaction must see exactly its own version.
+//! version. If the snapshot holds an older version, the indexes would show that version's entries, and lack
+//! the entries that the update left unchanged. As in InnoDB, the transaction must see exactly its own
+//! version.
 //!
 //! The corrections go into the transaction's snapshot overlay. They cannot be buffered as writes, because the
 //! key of a stale unique entry may belong to another row by now.
@@ -25,7 +26,8 @@ const BATCH_KEYS_MAX: usize = 1024;
 
 /// Returns the transaction if a query needs [`reconcile_indexes`] before it reads.
 pub(crate) fn needing_reconciliation<'a>(plan: &Plan, ctx: &'a StatementContext) -> Option<&'a Transaction> {
-    // A statement that writes reads only the newest data, unless it belongs to a function that a query has called.
+    // A statement that writes reads only the newest data, unless it belongs to a function that a query has
+    // called.
     let reads_snapshot = !plan.properties.writes || plan.properties.implicit_lock.is_none();
     let txn = ctx.txn.active_transaction().filter(|_| reads_snapshot)?;
     (txn.overlay().is_needed() && txn.is_dirty()).then_some(txn)
@@ -122,8 +124,8 @@ impl Reconciler<'_> {
         Ok(index_kind::entries(self.table, index, &row, &handle)?.collect())
     }
 
-    /// Returns the entry at `key`, which was a key of `stale_row` in the snapshot, if it belongs to another row
-    /// that the transaction has written.
+    /// Returns the entry at `key`, which was a key of `stale_row` in the snapshot, if it belongs to another
+    /// row that the transaction has written.
     fn earlier_own_entry(&self, index: &IndexInfo, key: &Bytes, stale_row: &Bytes) -> Result<Option<Bytes>> {
         let Some(Some(value)) = self.txn.buffered_write(key).or_else(|| self.txn.overlay().entry(key)) else {
             return Ok(None);

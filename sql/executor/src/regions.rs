@@ -1,7 +1,8 @@
 //! The regions of a table: finding them, and splitting them for SPLIT TABLE and `PRE_SPLIT_REGIONS`.
 //!
-//! The rows or the entries of an index in one partition are the keys with a common *prefix*. A *point* is the rest of a key
-//! at which to split, so the same points serve all partitions. A split changes neither data nor the catalog.
+//! The rows or the entries of an index in one partition are the keys with a common *prefix*. A *point* is the
+//! rest of a key at which to split, so the same points serve all partitions. A split changes neither data nor
+//! the catalog.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -139,12 +140,13 @@ pub struct SplitOutcome {
     pub scattered_ratio: f64,
 }
 
-/// Splits the keys of each prefix at the points, separates them from their neighbours, and scatters the parts.
+/// Splits the keys of each prefix at the points, separates them from their neighbours, and scatters the
+/// parts.
 ///
 /// # Errors
 ///
-/// Returns `InvalidSplit` or `AccountLimitReached` for too many regions, or fails if the statement is interrupted or PD or a
-/// region is unavailable. Some splits may have been made.
+/// Returns `InvalidSplit` or `AccountLimitReached` for too many regions, or fails if the statement is
+/// interrupted or PD or a region is unavailable. Some splits may have been made.
 pub fn split<'a>(
     prefixes: &'a [Vec<u8>],
     points: &'a Points,
@@ -201,8 +203,8 @@ fn boundaries(regions: Vec<RegionAndLeader>) -> BTreeSet<Bytes> {
     regions.into_iter().flat_map(|found| [found.region.start_key, found.region.end_key]).collect()
 }
 
-/// Applies `PRE_SPLIT_REGIONS` to the partitions of a table that are new since its definition `old`, or to all if the option
-/// has changed. A failure is only a warning, because the table works without the splits.
+/// Applies `PRE_SPLIT_REGIONS` to the partitions of a table that are new since its definition `old`, or to
+/// all if the option has changed. A failure is only a warning, because the table works without the splits.
 pub async fn pre_split(table: &TableInfo, old: Option<&TableInfo>, ctx: &StatementContext) {
     let Some(bits) = table.pre_split_bits() else { return };
     let ids = match old {

@@ -1,5 +1,5 @@
-//! Sums of the work of a session or an account, for the summary tables of `performance_schema`. Times are in picoseconds,
-//! and wrap around as in MySQL.
+//! Sums of the work of a session or an account, for the summary tables of `performance_schema`. Times are in
+//! picoseconds, and wrap around as in MySQL.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,9 +1,11 @@
-//! The audit log: logins, administrative changes and refused attempts at them. Each event is one line of JSON.
+//! The audit log: logins, administrative changes and refused attempts at them. Each event is one line of
+//! JSON.
 //!
 //! No client can push events out of the log:
 //!
 //! - An event has a bounded size.
-//! - The events that any client can cause have a token bucket for each account. Beyond it, they are only counted.
+//! - The events that any client can cause have a token bucket for each account. Beyond it, they are only
+//!   counted.
 //! - A full file is renamed, and never replaced or deleted.
 
 use std::borrow::Cow;
@@ -74,8 +76,8 @@ impl AuditLog {
         AuditLog { file: file.map(|file| Arc::new(Mutex::new(file))), buckets: Mutex::default() }
     }
 
-    /// Records an event of a client that matches the account with this user and host. The caller awaits the result before
-    /// it answers the client. The event is recorded even if the future is dropped.
+    /// Records an event of a client that matches the account with this user and host. The caller awaits the
+    /// result before it answers the client. The event is recorded even if the future is dropped.
     pub fn add(
         &self,
         event: &Event<'_>,
@@ -159,7 +161,8 @@ impl AuditLog {
     }
 }
 
-/// Keeps at most `bytes_max` of a text, from its start and its end, and notes how much is left out between them.
+/// Keeps at most `bytes_max` of a text, from its start and its end, and notes how much is left out between
+/// them.
 pub fn shortened(text: &str, bytes_max: usize) -> Cow<'_, str> {
     if text.len() <= bytes_max {
         return Cow::Borrowed(text);

@@ -1,8 +1,9 @@
 //! The recent statements and transactions of a session, as in MySQL's `events_statements_history` and
 //! `events_transactions_history`, and its prepared statements.
 //!
-//! Only the statements of the client are events. Those of a stored program count for the statement that runs it. Recording
-//! reuses the buffers of the oldest event, and leaves names and the redaction of short texts to the readers.
+//! Only the statements of the client are events. Those of a stored program count for the statement that runs
+//! it. Recording reuses the buffers of the oldest event, and leaves names and the redaction of short texts to
+//! the readers.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -69,13 +70,15 @@ struct PastStatement {
     start: Instant,
     execution: Execution,
     text: Vec<u8>,
-    /// The options with which `text` is still to be redacted. `None` if it was too long to keep, and is redacted already.
+    /// The options with which `text` is still to be redacted. `None` if it was too long to keep, and is
+    /// redacted already.
     options: Option<ParseOptions>,
     summary: Arc<Summary>,
     transaction: Option<u64>,
 }
 
-/// All that a session records of its statements. It is under one lock, which a statement takes once when it ends.
+/// All that a session records of its statements. It is under one lock, which a statement takes once when it
+/// ends.
 pub struct SessionStatus {
     pub counters: StatusCounters,
     pub events: SessionEvents,
@@ -260,8 +263,8 @@ impl SessionEvents {
         self.transactions.iter().cloned().collect()
     }
 
-    /// Returns the active transaction, or else the last one. `running` describes the transaction that the running statement
-    /// uses, if any, and the start of that statement.
+    /// Returns the active transaction, or else the last one. `running` describes the transaction that the
+    /// running statement uses, if any, and the start of that statement.
     pub fn current_transaction(
         &self,
         running: Option<(Characteristics, Instant)>,

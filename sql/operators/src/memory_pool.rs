@@ -15,8 +15,9 @@ pub fn working_bytes(memory: &MemoryTracker) -> usize {
 
 /// Returns whether a buffer of `held_bytes` may grow by `additional_bytes`, or should spill instead.
 ///
-/// The first operator to fill its buffer may take all that it can get, and keeps it while it returns its rows. The last quarter
-/// of the quota is therefore left for the [`working_bytes`] of the others, and for what cannot spill.
+/// The first operator to fill its buffer may take all that it can get, and keeps it while it returns its
+/// rows. The last quarter of the quota is therefore left for the [`working_bytes`] of the others, and for
+/// what cannot spill.
 #[must_use]
 pub fn may_buffer(memory: &MemoryTracker, held_bytes: usize, additional_bytes: usize) -> bool {
     let quota = memory.quota_bytes();
@@ -27,8 +28,9 @@ pub fn may_buffer(memory: &MemoryTracker, held_bytes: usize, additional_bytes: u
 #[derive(Debug)]
 pub struct StatementPool {
     pub memory: Arc<MemoryTracker>,
-    /// Whether the pool serves one sort. Its buffered rows may use at most a third of the statement's quota: merging also
-    /// needs their sorted copies and sort keys, which can be larger than the rows, and at that point it is too late to spill.
+    /// Whether the pool serves one sort. Its buffered rows may use at most a third of the statement's quota:
+    /// merging also needs their sorted copies and sort keys, which can be larger than the rows, and at that
+    /// point it is too late to spill.
     pub is_for_sort: bool,
 }
 

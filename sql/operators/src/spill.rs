@@ -12,7 +12,8 @@ use rutile_base::spill::SpillFile;
 
 /// Size of the chunks in which a file is read.
 const READ_BYTES: u64 = 128 << 10;
-/// Maximum number of spill files that are merged at once. Without it, a merge takes all the memory that it can get.
+/// Maximum number of spill files that are merged at once. Without it, a merge takes all the memory that it
+/// can get.
 pub const MERGE_FILES_MAX: usize = 16;
 
 /// Returns a disk manager that creates its files with [`SpillFile::create`].

@@ -1,9 +1,11 @@
 //! The text that the parser has consumed, for storing and logging it.
 //!
-//! Other servers run such text later, often with all privileges: a replica from the binary log, and any server from a dump.
+//! Other servers run such text later, often with all privileges: a replica from the binary log, and any
+//! server from a dump.
 //!
-//! **Invariant:** every MySQL, MariaDB and Rutile server reads the same tokens from a consumed text, given the same
-//! `sql_mode`. It is the original without the [`Markup`] that the lexer has met, so it keeps ordinary comments and hints.
+//! **Invariant:** every MySQL, MariaDB and Rutile server reads the same tokens from a consumed text, given
+//! the same `sql_mode`. It is the original without the [`Markup`] that the lexer has met, so it keeps
+//! ordinary comments and hints.
 
 use std::ops::Range;
 
@@ -22,8 +24,8 @@ pub fn consumed_text(sql: &[u8], options: ParseOptions) -> Vec<u8> {
     }
 }
 
-/// Returns a part of `sql` without its `markup`, which is in order. The part must not begin or end within a comment that
-/// the lexer has skipped.
+/// Returns a part of `sql` without its `markup`, which is in order. The part must not begin or end within a
+/// comment that the lexer has skipped.
 pub(crate) fn without_markup(sql: &[u8], part: Range<usize>, markup: &[Markup]) -> Vec<u8> {
     let first = markup.partition_point(|markup| markup.span.start < part.start);
     let mut text = Vec::with_capacity(part.len());

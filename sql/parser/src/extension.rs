@@ -1,5 +1,5 @@
-//! Extension comments, such as `/*T![ttl] TTL_ENABLE='ON' */`. MySQL ignores them, and Rutile reads them like version
-//! comments, provided that they hold only the clauses that they name. The syntax is TiDB's.
+//! Extension comments, such as `/*T![ttl] TTL_ENABLE='ON' */`. MySQL ignores them, and Rutile reads them like
+//! version comments, provided that they hold only the clauses that they name. The syntax is TiDB's.
 
 use crate::ast::{GroupAction, GroupOption, ReplicaStatement, ShowTarget, Statement};
 
@@ -51,8 +51,9 @@ impl Extension {
         opening.split(|byte| b"[,]".contains(byte)).any(|name| name == self.name().as_bytes())
     }
 
-    /// Returns `text` in a comment for this extension, or `None` if it contains `*/`. Even in a quoted name, that would
-    /// end the comment in MySQL, which would run the rest as SQL. Nothing else may build such comments.
+    /// Returns `text` in a comment for this extension, or `None` if it contains `*/`. Even in a quoted name,
+    /// that would end the comment in MySQL, which would run the rest as SQL. Nothing else may build such
+    /// comments.
     pub fn comment(self, text: &str) -> Option<String> {
         (!text.contains("*/")).then(|| format!("/*T![{}] {text} */", self.name()))
     }

@@ -111,10 +111,12 @@ pub enum MarkupKind {
     ExtensionOpening,
     /// The `*/` of any of these.
     Closing,
-    /// A whole comment that is skipped here, but that another server or the `mysql` client would run or end elsewhere.
+    /// A whole comment that is skipped here, but that another server or the `mysql` client would run or end
+    /// elsewhere.
     Skipped,
-    /// An empty span that needs a space. One is between the token `*` and a comment, because `*/` would end an enclosing
-    /// version comment. Another is between `--` and a character outside ASCII, which is a space in some character sets.
+    /// An empty span that needs a space. One is between the token `*` and a comment, because `*/` would end
+    /// an enclosing version comment. Another is between `--` and a character outside ASCII, which is a space
+    /// in some character sets.
     Separator,
 }
 
@@ -142,8 +144,8 @@ pub(crate) fn is_space(charset: Charset, byte: u8) -> bool {
     }
 }
 
-/// Returns whether the first two bytes have the form of one character, in a character set where a character can be
-/// mistaken for a backslash. Clients escape by this rule, whether or not the character is assigned.
+/// Returns whether the first two bytes have the form of one character, in a character set where a character
+/// can be mistaken for a backslash. Clients escape by this rule, whether or not the character is assigned.
 pub(crate) fn is_double_byte(charset: Charset, text: &[u8]) -> bool {
     let [lead, trail, ..] = *text else { return false };
     match charset {
@@ -182,8 +184,8 @@ impl<'a> Lexer<'a> {
         Self { pos, ..self }
     }
 
-    /// Returns a lexer that also enters the comments that only MariaDB runs. It suits text that MariaDB has printed or
-    /// written to its binary log, where that server disables the comments that it has skipped.
+    /// Returns a lexer that also enters the comments that only MariaDB runs. It suits text that MariaDB has
+    /// printed or written to its binary log, where that server disables the comments that it has skipped.
     pub fn with_mariadb_comments(self) -> Self {
         Self { mariadb_comments: true, ..self }
     }
@@ -192,7 +194,8 @@ impl<'a> Lexer<'a> {
         self.src.get(self.pos + offset).copied().unwrap_or(0)
     }
 
-    /// Skips whitespace and comments, and passes their markup to `found`. Returns false for an unterminated comment.
+    /// Skips whitespace and comments, and passes their markup to `found`. Returns false for an unterminated
+    /// comment.
     fn skip_trivia(&mut self, mut found: impl FnMut(Markup)) -> bool {
         loop {
             let start = self.pos;
@@ -244,7 +247,8 @@ impl<'a> Lexer<'a> {
         self.charset.is_some_and(|charset| is_space(charset, byte))
     }
 
-    /// Returns whether the current byte is the second of a character. Some character begins at the offset `from`.
+    /// Returns whether the current byte is the second of a character. Some character begins at the offset
+    /// `from`.
     fn is_second_byte(&self, mut from: usize) -> bool {
         let Some(charset) = self.charset else { return false };
         while from < self.pos {
@@ -253,8 +257,9 @@ impl<'a> Lexer<'a> {
         from > self.pos
     }
 
-    /// Skips a comment that ends with its line. It counts as markup if it has a zero byte, at which MySQL would end it,
-    /// or if it begins with `--` and a control character, which is no comment to the `mysql` client.
+    /// Skips a comment that ends with its line. It counts as markup if it has a zero byte, at which MySQL
+    /// would end it, or if it begins with `--` and a control character, which is no comment to the `mysql`
+    /// client.
     fn skip_line(&mut self) -> Option<MarkupKind> {
         let rest = &self.src[self.pos..];
         let comment = &rest[..memchr::memchr(b'\n', rest).map_or(rest.len(), |at| at + 1)];
@@ -263,8 +268,8 @@ impl<'a> Lexer<'a> {
         (has_odd_start || comment.contains(&0)).then_some(MarkupKind::Skipped)
     }
 
-    /// Skips the opening of the comment at `/*`, if its contents are tokens. As in MySQL, such comments do not nest: the
-    /// first `*/` ends all of them.
+    /// Skips the opening of the comment at `/*`, if its contents are tokens. As in MySQL, such comments do
+    /// not nest: the first `*/` ends all of them.
     fn enter_comment(&mut self) -> Option<MarkupKind> {
         let rest = &self.src[self.pos..];
         let (len, kind) = if self.mariadb_comments
@@ -371,7 +376,8 @@ impl<'a> Lexer<'a> {
             (b'>', ..) => self.op(1, Tok::Gt),
             (b'-', b'>', b'>') => self.op(3, Tok::LongArrow),
             (b'-', b'>', _) => self.op(2, Tok::Arrow),
-            // Whether MySQL begins a comment here depends on the control characters of the client's collation.
+            // Whether MySQL begins a comment here depends on the control characters of the client's
+            // collation.
             (b'-', b'-', 0x80..) if self.charset.is_some_and(|charset| charset.char_bytes_max() == 1) => {
                 self.op(2, Tok::Error)
             }
@@ -587,7 +593,8 @@ pub fn tokenize(sql: &[u8], options: ParseOptions) -> impl Iterator<Item = Token
     })
 }
 
-/// Returns the span of the `/*+ … */` that directly follows the token which ends at the offset `end`, if there is one.
+/// Returns the span of the `/*+ … */` that directly follows the token which ends at the offset `end`, if
+/// there is one.
 pub(crate) fn hint_after(sql: &[u8], end: usize) -> Option<Range<usize>> {
     let comment = sql[end..].trim_ascii_start();
     let len = memchr::memmem::find(comment.strip_prefix(b"/*+")?, b"*/")? + b"/*+*/".len();
@@ -630,8 +637,8 @@ pub fn unescape(text: &[u8], quote: u8, backslash_escapes: bool) -> Vec<u8> {
     out
 }
 
-/// Returns the length and the value of the version number that follows `/*!`, or zeros if there is none. It has five
-/// digits, or six if whitespace follows them (MySQL manual, "Comments").
+/// Returns the length and the value of the version number that follows `/*!`, or zeros if there is none. It
+/// has five digits, or six if whitespace follows them (MySQL manual, "Comments").
 fn comment_version(text: &[u8]) -> (usize, u32) {
     let digits = match text.iter().take(6).take_while(|byte| byte.is_ascii_digit()).count() {
         0..=4 => 0,
@@ -651,8 +658,8 @@ fn mariadb_opening_len(text: &[u8]) -> Option<usize> {
     is_run.then_some(text.len() - rest.len() + version_len)
 }
 
-/// Returns whether some release of MySQL, MariaDB, TiDB or Rutile may run a whole `/* … */` comment, or whether the `mysql`
-/// client may miss its end, and then split a dump in the wrong place.
+/// Returns whether some release of MySQL, MariaDB, TiDB or Rutile may run a whole `/* … */` comment, or
+/// whether the `mysql` client may miss its end, and then split a dump in the wrong place.
 fn is_unsafe_comment(comment: &[u8]) -> bool {
     match &comment[2..comment.len() - 2] {
         [b'!', ..] | [b'M' | b'T', b'!', ..] | [.., b'/'] => true,
@@ -661,7 +668,8 @@ fn is_unsafe_comment(comment: &[u8]) -> bool {
     }
 }
 
-/// Returns whether the contents of a hint have no open quote, comment, delimiter or command. The client reads them as SQL.
+/// Returns whether the contents of a hint have no open quote, comment, delimiter or command. The client reads
+/// them as SQL.
 fn is_plain_hint(hints: &[u8]) -> bool {
     let mut end = 0;
     for token in tokenize(hints, ParseOptions::default()) {

@@ -1,5 +1,5 @@
-//! `lower_case_table_names`: how the names of databases, tables, views, table aliases and common table expressions
-//! are compared and stored.
+//! `lower_case_table_names`: how the names of databases, tables, views, table aliases and common table
+//! expressions are compared and stored.
 //!
 //! | Value | Stored | Compared |
 //! |---|---|---|
@@ -7,8 +7,9 @@
 //! | 1 | in lower case | ignoring case |
 //! | 2 | as written | ignoring case |
 //!
-//! The value is fixed when a cluster is created. It does not apply to `information_schema` and its tables, nor to
-//! columns, indexes, constraints, partitions, triggers, routines and events, whose names always ignore case.
+//! The value is fixed when a cluster is created. It does not apply to `information_schema` and its tables,
+//! nor to columns, indexes, constraints, partitions, triggers, routines and events, whose names always ignore
+//! case.
 //!
 //! Source: the MySQL manual, "Identifier Case Sensitivity".
 
@@ -40,8 +41,8 @@ impl NameCase {
         }
     }
 
-    /// Returns whether two names are the same. For databases and their tables, use [`NameCase::same_database`] and
-    /// [`NameCase::same_table`].
+    /// Returns whether two names are the same. For databases and their tables, use
+    /// [`NameCase::same_database`] and [`NameCase::same_table`].
     pub fn equal(self, a: &str, b: &str) -> bool {
         match self {
             NameCase::Sensitive => a == b,

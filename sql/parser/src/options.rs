@@ -21,11 +21,12 @@ pub struct ParseOptions {
     pub ignore_space: bool,
     /// Determines whether the names of databases and tables are converted to lower case.
     pub name_case: NameCase,
-    /// The version of the MySQL server that has run the text before, such as 80036. Its version comments are then read as
-    /// that server read them, and extension comments are ignored. `None` for text that is addressed to Rutile.
+    /// The version of the MySQL server that has run the text before, such as 80036. Its version comments are
+    /// then read as that server read them, and extension comments are ignored. `None` for text that is
+    /// addressed to Rutile.
     pub source_version: Option<NonZeroU32>,
-    /// The character set of text that has not been [converted to UTF-8](crate::text::charset). Such text can be split into
-    /// tokens, but must be converted before it is parsed.
+    /// The character set of text that has not been [converted to UTF-8](crate::text::charset). Such text can
+    /// be split into tokens, but must be converted before it is parsed.
     pub charset: Option<Charset>,
 }
 
@@ -44,7 +45,8 @@ impl ParseOptions {
         }
     }
 
-    /// Returns `mode` with the flags of these options, so that a server with that mode parses text in the same way.
+    /// Returns `mode` with the flags of these options, so that a server with that mode parses text in the
+    /// same way.
     pub fn applied_to(self, mode: SqlMode) -> SqlMode {
         let flags = [
             (SqlMode::ANSI_QUOTES, self.ansi_quotes),
@@ -61,7 +63,8 @@ impl ParseOptions {
         if applied == mode { mode } else { applied.without(SqlMode::ANSI) }
     }
 
-    /// Returns these options for text from a MySQL server of this version, or with 0, for text that is addressed to Rutile.
+    /// Returns these options for text from a MySQL server of this version, or with 0, for text that is
+    /// addressed to Rutile.
     #[must_use]
     pub fn with_source_version(self, version: u32) -> ParseOptions {
         ParseOptions { source_version: NonZeroU32::new(version), ..self }

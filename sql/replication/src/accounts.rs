@@ -60,8 +60,8 @@ impl Account {
     }
 
     /// Returns whether the account becomes `wanted` by those of its grants that do not [affect partial
-    /// revokes](crate::grants::affects_partial_revokes), or by all if it has none. A difference in spelling makes the answer
-    /// `false`.
+    /// revokes](crate::grants::affects_partial_revokes), or by all if it has none. A difference in spelling
+    /// makes the answer `false`.
     pub fn can_become(&self, wanted: &Account) -> bool {
         let has = self.privileges();
         let needs = wanted.privileges();

@@ -5,8 +5,8 @@
 //! system `x` is the longitude and `y` the latitude, in the system's angular unit, whatever its axis order.
 //! The axis order applies only to the external [formats](mod@format) and to `ST_X` and `ST_Y`.
 //!
-//! The crate knows nothing about SQL types or catalogs. The caller resolves an SRID to an [`Srs`], and adds the
-//! name of the SQL function to an [`Error`].
+//! The crate knows nothing about SQL types or catalogs. The caller resolves an SRID to an [`Srs`], and adds
+//! the name of the SQL function to an [`Error`].
 
 pub mod access;
 pub mod algorithm;

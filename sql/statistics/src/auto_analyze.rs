@@ -1,5 +1,5 @@
-//! Auto-analyze, as a kind of [job](rutile_cluster::jobs). Each table is assigned to one server, which analyzes its
-//! tables one at a time. An analysis is safe to repeat.
+//! Auto-analyze, as a kind of [job](rutile_cluster::jobs). Each table is assigned to one server, which
+//! analyzes its tables one at a time. An analysis is safe to repeat.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 //! - `sample` takes a uniform sample of a table's rows, and `build` computes statistics from a sample
 //!   without I/O.
 //! - `store` persists statistics in the cluster under the `mstat` prefix.
-//! - [`Statistics`] is one server's cache, which loads analyses on demand. It also counts the rows that this server's
-//!   commits change.
+//! - [`Statistics`] is one server's cache, which loads analyses on demand. It also counts the rows that this
+//!   server's commits change.
 //! - `worker` analyzes a table, flushes those counts, and loads what other servers wrote.
 //! - `auto_analyze` chooses the tables to analyze, and `history` remembers the latest analyses.
 //!

@@ -1,5 +1,5 @@
-//! ANALYZE TABLE, and the background task that keeps a server's cache current: it flushes modification counts and
-//! loads other servers' results.
+//! ANALYZE TABLE, and the background task that keeps a server's cache current: it flushes modification counts
+//! and loads other servers' results.
 
 use std::sync::Arc;
 use std::time::Duration;

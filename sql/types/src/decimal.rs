@@ -438,8 +438,8 @@ impl Decimal {
     }
 }
 
-/// The digits of an unsigned literal without an exponent. MySQL keeps nine groups of nine digits on the two sides of the
-/// point together, and drops further fractional digits.
+/// The digits of an unsigned literal without an exponent. MySQL keeps nine groups of nine digits on the two
+/// sides of the point together, and drops further fractional digits.
 #[derive(Debug, Clone, Copy)]
 pub struct DecimalLiteral<'a> {
     /// Without leading zeros.
@@ -479,7 +479,8 @@ impl DecimalLiteral<'_> {
         Some(Decimal { value, scale: self.fraction.len() as u8 })
     }
 
-    /// Returns the value without the fractional digits that do not fit, or `None` if the integer digits do not.
+    /// Returns the value without the fractional digits that do not fit, or `None` if the integer digits do
+    /// not.
     #[must_use]
     pub fn truncated(&self) -> Option<Decimal> {
         let room = (DECIMAL_DIGITS_MAX as usize).checked_sub(self.integer.len())?;

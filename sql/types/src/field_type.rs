@@ -182,7 +182,8 @@ impl FieldType {
         ft
     }
 
-    /// The DECIMAL type of an intermediate result. It keeps the scale of a long literal as far as there is room.
+    /// The DECIMAL type of an intermediate result. It keeps the scale of a long literal as far as there is
+    /// room.
     #[must_use]
     pub fn wide_decimal(int_digits: u32, scale: u8) -> FieldType {
         let kept = u32::from(scale).min(DECIMAL_DIGITS_MAX.saturating_sub(int_digits));
@@ -467,8 +468,8 @@ impl FieldType {
         self.display_length().saturating_mul(char_bytes)
     }
 
-    /// Returns the size of a value in MySQL's rows and keys, or `None` for strings and JSON. See "Data Type Storage
-    /// Requirements" in the MySQL manual.
+    /// Returns the size of a value in MySQL's rows and keys, or `None` for strings and JSON. See "Data Type
+    /// Storage Requirements" in the MySQL manual.
     #[must_use]
     pub fn storage_bytes(&self) -> Option<u32> {
         use MysqlType as T;

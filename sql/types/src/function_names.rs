@@ -11,8 +11,8 @@ pub fn is_scalar(name: &str) -> bool {
     SCALAR.binary_search(&name).is_ok()
 }
 
-/// Returns true if a call of `name`, in any letter case, aggregates. ANY_VALUE does not, although plans use an
-/// aggregate of that name.
+/// Returns true if a call of `name`, in any letter case, aggregates. ANY_VALUE does not, although plans use
+/// an aggregate of that name.
 #[must_use]
 pub fn is_aggregate(name: &str) -> bool {
     AGGREGATE.iter().any(|aggregate| aggregate.eq_ignore_ascii_case(name))

@@ -5,7 +5,8 @@
 //! - `number`, `format`, `to_json`: conversions that need no session.
 //! - `array`, `batch_size`: values in Arrow arrays, and the limits on the size of a batch.
 //! - `row`, `index_key`: storage encodings. `scan`: decodes stored rows and index entries into arrays.
-//! - `sql_mode`, `function_names`, `locale`, `cipher`, `gtid`: names and settings that several layers interpret.
+//! - `sql_mode`, `function_names`, `locale`, `cipher`, `gtid`: names and settings that several layers
+//!   interpret.
 //!
 //! Invariant: a value of a [`FieldType`] is always held in the Arrow type given by [`FieldType::arrow`], or
 //! in a dictionary of that type.

@@ -212,8 +212,8 @@ impl ScanDecoder {
         }
     }
 
-    /// Returns the size of the strings in the current batch that are not stored: the defaults of columns that were added
-    /// after the rows were written.
+    /// Returns the size of the strings in the current batch that are not stored: the defaults of columns that
+    /// were added after the rows were written.
     #[must_use]
     pub fn default_bytes(&self) -> usize {
         self.default_bytes

@@ -1,12 +1,12 @@
 //! Adaptive probing: chooses the partitions that a search reads, from the distances that it has found so far.
 //!
-//! 1. The search starts with the partitions whose centroids are almost as near as the nearest one (Chen et al.,
-//!    "SPANN", NeurIPS 2021, section 3.2.3).
-//! 2. The entries of any other partition lie beyond the plane halfway between its centroid and the nearest one. The
-//!    partition is skipped if that plane cuts off little of the ball around the query that holds the results (Mohoney
-//!    et al., "Quake", OSDI 2025).
-//! 3. In many dimensions, few planes are that far away. The search therefore also stops at a multiple of the rank of
-//!    the last partition that has contributed a result.
+//! 1. The search starts with the partitions whose centroids are almost as near as the nearest one (Chen et
+//!    al., "SPANN", NeurIPS 2021, section 3.2.3).
+//! 2. The entries of any other partition lie beyond the plane halfway between its centroid and the nearest
+//!    one. The partition is skipped if that plane cuts off little of the ball around the query that holds the
+//!    results (Mohoney et al., "Quake", OSDI 2025).
+//! 3. In many dimensions, few planes are that far away. The search therefore also stops at a multiple of the
+//!    rank of the last partition that has contributed a result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

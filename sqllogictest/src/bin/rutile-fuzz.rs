@@ -1,5 +1,6 @@
 //! `rutile-fuzz [FILE…]`: runs random statements, and variants of those in the `.slt` files (default: all),
-//! against its own playground. Compares results with the MySQL server in `MYSQL_PEER=host:port` if that is set.
+//! against its own playground. Compares results with the MySQL server in `MYSQL_PEER=host:port` if that is
+//! set.
 //!
 //! | Variable | Meaning | Default |
 //! |---|---|---|

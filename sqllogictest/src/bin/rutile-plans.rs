@@ -1,5 +1,6 @@
-//! `rutile-plans`: runs the plan-quality checks against its own playground, or against the disposable server in
-//! `RUTILE_SERVER=host:port`. `rutile-plans update` records the choices of the server in `MYSQL_PEER=host:port`.
+//! `rutile-plans`: runs the plan-quality checks against its own playground, or against the disposable server
+//! in `RUTILE_SERVER=host:port`. `rutile-plans update` records the choices of the server in
+//! `MYSQL_PEER=host:port`.
 //!
 //! | Variable | Meaning | Default |
 //! |---|---|---|

@@ -1,7 +1,8 @@
 //! `rutile-slt check|update [FILE …]`: runs the cases against the server in `MYSQL_PEER=host:port` (root, no
 //! password). A file with the extension `.matrix` is run as a privilege matrix.
 //!
-//! `rutile-slt tikv [FILE …]` checks them against the TiKV stand-in instead, with the executable in `RUTILE_BIN`.
+//! `rutile-slt tikv [FILE …]` checks them against the TiKV stand-in instead, with the executable in
+//! `RUTILE_BIN`.
 
 use std::path::PathBuf;
 

@@ -4,8 +4,8 @@
 //!   script on which they differ is minimized and saved as an `.slt` case with the peer's results.
 //! - Ternary logic partitioning (TLP). The rows for which a condition is true, false and NULL must add up to
 //!   the whole table, whichever index is used.
-//! - Mutation. No variant of a statement from the `.slt` cases may harm the server or other connections, and its
-//!   result must not depend on how the server executes it.
+//! - Mutation. No variant of a statement from the `.slt` cases may harm the server or other connections, and
+//!   its result must not depend on how the server executes it.
 //! - Fast paths. A script has the same responses and leaves the same rows if they are turned off.
 
 mod expr;

@@ -41,8 +41,8 @@ fn skewed(random: &mut StdRng, count: u64) -> u64 {
     ((count + 1) as f64).powf(random.random()) as u64 - 1
 }
 
-/// Returns row `id` of `rows`. Tenants join over time and have their own owners and usual kind. The state and the
-/// creation time follow the id.
+/// Returns row `id` of `rows`. Tenants join over time and have their own owners and usual kind. The state and
+/// the creation time follow the id.
 fn item(random: &mut StdRng, id: u64, rows: u64) -> Item {
     let tenant = skewed(random, 10 + 30 * id / rows);
     let owner = tenant * 25 + skewed(random, 25);

@@ -1,8 +1,8 @@
 //! The matrix of column types, operators and kinds of constants for which MySQL reads ranges of an index.
 //!
-//! `ranges.txt` has a line `type | stored value | constant | choices` for each column type and constant. `choices`
-//! has a character for each of [`CONDITIONS`]: `+` if MySQL uses ranges, otherwise `-`. The constant `?` is a
-//! parameter that is bound to the stored value as a string.
+//! `ranges.txt` has a line `type | stored value | constant | choices` for each column type and constant.
+//! `choices` has a character for each of [`CONDITIONS`]: `+` if MySQL uses ranges, otherwise `-`. The
+//! constant `?` is a parameter that is bound to the stored value as a string.
 
 use anyhow::{Context, Result};
 use mysql_async::Row;

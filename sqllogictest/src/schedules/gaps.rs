@@ -1,7 +1,8 @@
 //! Recognizes the conflicts that exist only because InnoDB locks more than the searched range.
 //!
-//! InnoDB attaches locks to index records, so they extend to the neighbours of a range. Rutile locks the range
-//! itself. The functions here classify one of InnoDB's locks from what its holder searched and from the rows.
+//! InnoDB attaches locks to index records, so they extend to the neighbours of a range. Rutile locks the
+//! range itself. The functions here classify one of InnoDB's locks from what its holder searched and from the
+//! rows.
 
 use super::plan::{COLUMNS, ID, Kind, NULL, Search, Statement, UNIQUE, index_name};
 use super::server::Lock;
@@ -42,7 +43,8 @@ pub struct Transaction<'a> {
     pub locks_gaps: bool,
 }
 
-/// Returns the indexed column of a lock, and the key and primary key of its record. The supremum has no record.
+/// Returns the indexed column of a lock, and the key and primary key of its record. The supremum has no
+/// record.
 fn record(lock: &Lock) -> (usize, Option<(i32, i32)>) {
     let column = (0..COLUMNS.len()).find(|column| index_name(*column) == lock.index).unwrap_or(ID);
     let parse = |field: &str| if field == "NULL" { Some(NULL) } else { field.parse::<i32>().ok() };

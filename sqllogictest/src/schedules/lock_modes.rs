@@ -1,7 +1,9 @@
-//! The compatibility of metadata locks, as `performance_schema.metadata_locks` names them (MySQL's `sql/mdl.cc`).
+//! The compatibility of metadata locks, as `performance_schema.metadata_locks` names them (MySQL's
+//! `sql/mdl.cc`).
 
 /// Each row has the type of a request, the types of granted locks for which the request waits, and the types
-/// of pending requests for which it waits. For example, `SH` waits for a granted `X`, but not for a pending `X`.
+/// of pending requests for which it waits. For example, `SH` waits for a granted `X`, but not for a pending
+/// `X`.
 const OBJECT_CONFLICTS: [(&str, &[&str], &[&str]); 10] = [
     ("S", &["X"], &["X"]),
     ("SH", &["X"], &[]),
@@ -52,8 +54,8 @@ impl MetadataLock {
         self.conflicts(other).0
     }
 
-    /// Returns whether this request upgrades `held`. An upgrade yields to no pending request: MySQL asks for `EXCLUSIVE`, and an
-    /// online change of Rutile shows as `SHARED_WRITE`.
+    /// Returns whether this request upgrades `held`. An upgrade yields to no pending request: MySQL asks for
+    /// `EXCLUSIVE`, and an online change of Rutile shows as `SHARED_WRITE`.
     pub fn upgrades(&self, held: &MetadataLock) -> bool {
         self.object == held.object && self.mode == "SW" && held.mode == "SU"
     }

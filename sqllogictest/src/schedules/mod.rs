@@ -1,13 +1,14 @@
 //! Concurrent differential testing: schedules of several sessions must block, resume and end as on MySQL.
 //!
 //! 1. A seed determines a plan: tables, rows, sessions and an order of statements.
-//! 2. The [`Recorder`] runs the plan on MySQL, which yields a [`Case`]. It marks each statement that meets a lock
-//!    that only MySQL takes, with an [`Exemption`].
+//! 2. The [`Recorder`] runs the plan on MySQL, which yields a [`Case`]. It marks each statement that meets a
+//!    lock that only MySQL takes, with an [`Exemption`].
 //! 3. The case is [replayed](replay) on Rutile.
-//! 4. If the outcomes differ at or after a mark, the marked statement is left out and the plan runs again. Any
-//!    other difference is a finding, and is shrunk.
+//! 4. If the outcomes differ at or after a mark, the marked statement is left out and the plan runs again.
+//!    Any other difference is a finding, and is shrunk.
 //!
-//! A schedule of metadata locks is also checked for lost writes and undetected deadlocks, whether it differs or not.
+//! A schedule of metadata locks is also checked for lost writes and undetected deadlocks, whether it differs
+//! or not.
 
 mod case;
 mod gaps;

@@ -68,8 +68,8 @@ pub struct Statement {
     pub sql: String,
     pub kind: Kind,
     pub search: Option<Search>,
-    /// The table, column and value of the index entries that the statement may insert. An index is either listed
-    /// completely or not at all.
+    /// The table, column and value of the index entries that the statement may insert. An index is either
+    /// listed completely or not at all.
     pub entries: Vec<(&'static str, usize, i32)>,
     /// The values of the unique column whose duplicates the statement replaces or updates.
     pub overwrites: Vec<i32>,

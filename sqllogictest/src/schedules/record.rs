@@ -3,8 +3,8 @@
 //! A generated schedule is made deterministic while it runs:
 //!
 //! - An open snapshot keeps InnoDB from purging deleted records at a random moment.
-//! - InnoDB's deadlock detection is off, so that the locks of a cycle can be inspected. The recorder rolls back the
-//!   transaction that closed the cycle, as Rutile does.
+//! - InnoDB's deadlock detection is off, so that the locks of a cycle can be inspected. The recorder rolls
+//!   back the transaction that closed the cycle, as Rutile does.
 //! - A statement is cancelled if one release could resume it together with another statement.
 
 use anyhow::{Context, Result};
@@ -275,8 +275,8 @@ impl<'a> Recording<'a> {
         Ok(())
     }
 
-    /// Forgets what a transaction has searched if it holds no lock. InnoDB releases all locks on a rollback to a
-    /// savepoint that precedes the transaction's first access to a table.
+    /// Forgets what a transaction has searched if it holds no lock. InnoDB releases all locks on a rollback
+    /// to a savepoint that precedes the transaction's first access to a table.
     async fn forget_released_searches(&mut self, session: usize) -> Result<()> {
         self.recorder.server.read_locks().await?;
         if self.recorder.server.locks.iter().all(|lock| lock.session != session) {
@@ -318,12 +318,12 @@ impl<'a> Recording<'a> {
         }
     }
 
-    /// Returns the latest waiter if one release could resume two statements at once. A third waiter is never kept,
-    /// because InnoDB lets a waiter that blocks other sessions overtake an earlier waiter.
+    /// Returns the latest waiter if one release could resume two statements at once. A third waiter is never
+    /// kept, because InnoDB lets a waiter that blocks other sessions overtake an earlier waiter.
     fn racing_waiter(&self) -> Option<usize> {
         let server = &self.recorder.server;
-        // InnoDB releases a transaction's exclusive and shared lock on a record one by one, and a shared waiter can
-        // slip in between.
+        // InnoDB releases a transaction's exclusive and shared lock on a record one by one, and a shared
+        // waiter can slip in between.
         let faces_two_locks = |wait: &Wait| {
             server
                 .waits

@@ -1,9 +1,10 @@
-//! The sessions of one server or cluster. After each statement, it runs until every session is idle or blocked.
+//! The sessions of one server or cluster. After each statement, it runs until every session is idle or
+//! blocked.
 //!
-//! A session counts as blocked if `data_lock_waits` or `metadata_locks` in `performance_schema` lists it behind another
-//! session. Pauses merely decide how often those tables are read. Only a wait without such a blocker, as for MySQL's
-//! table cache, for a prepared XA transaction or by an online schema change, is recognized by a state that lasts in
-//! the process list.
+//! A session counts as blocked if `data_lock_waits` or `metadata_locks` in `performance_schema` lists it
+//! behind another session. Pauses merely decide how often those tables are read. Only a wait without such a
+//! blocker, as for MySQL's table cache, for a prepared XA transaction or by an online schema change, is
+//! recognized by a state that lasts in the process list.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -20,7 +21,8 @@ use crate::{cell, log_in};
 
 /// Pause between two readings of the lock waits.
 const POLL_PAUSE: Duration = Duration::from_millis(2);
-/// Pause before the lock waits of MySQL are read if a statement may end. A reading costs more than most statements.
+/// Pause before the lock waits of MySQL are read if a statement may end. A reading costs more than most
+/// statements.
 const UNKNOWN_RESULT_PAUSE: Duration = Duration::from_millis(8);
 /// Pause before the lock waits of Rutile are read if a statement is expected to end.
 const RESULT_PAUSE: Duration = Duration::from_millis(50);
@@ -28,13 +30,15 @@ const RESULT_PAUSE: Duration = Duration::from_millis(50);
 const STATE_DURATION: Duration = Duration::from_millis(150);
 /// The corresponding time on Rutile if the statement is expected to end, because a node may merely be slow.
 const UNEXPECTED_STATE_DURATION: Duration = Duration::from_secs(15);
-/// Time after which a statement that neither ends nor is blocked is reported. It is below the lock wait timeout.
+/// Time after which a statement that neither ends nor is blocked is reported. It is below the lock wait
+/// timeout.
 const HANG_TIMEOUT: Duration = Duration::from_secs(30);
-/// Number of schedules after which MySQL's tables are used again, so that their deleted rows have been purged.
+/// Number of schedules after which MySQL's tables are used again, so that their deleted rows have been
+/// purged.
 const PURGE_SCHEDULES: usize = 4;
 
-/// Restores the settings that a schedule may change. `COM_RESET_CONNECTION` would also make MySQL 9.7 switch to
-/// InnoDB's own foreign key checks, which take other locks.
+/// Restores the settings that a schedule may change. `COM_RESET_CONNECTION` would also make MySQL 9.7 switch
+/// to InnoDB's own foreign key checks, which take other locks.
 const RESET_SESSION: &str = "ROLLBACK; UNLOCK TABLES; UNLOCK INSTANCE; SET autocommit = 1, foreign_key_checks = 1, \
                              transaction_isolation = 'REPEATABLE-READ', lock_wait_timeout = 3600";
 
@@ -258,7 +262,8 @@ impl Server {
         self.waits.iter().map(|wait| wait.waiter).collect()
     }
 
-    /// Runs one step. `expected_waiters` is the likely number of blocked sessions afterwards, which saves polls.
+    /// Runs one step. `expected_waiters` is the likely number of blocked sessions afterwards, which saves
+    /// polls.
     pub(super) async fn run(
         &mut self,
         session: usize,
@@ -343,8 +348,8 @@ impl Server {
             let waits = self.read_waits().await?;
             let previous = std::mem::replace(&mut self.waits, waits);
             let is_blocked = (0..=SETUP).all(|session| self.is_quiet(session));
-            // The lock tables are not read atomically. If several statements wait, or if a wait is unexpected,
-            // a second reading must confirm the first.
+            // The lock tables are not read atomically. If several statements wait, or if a wait is
+            // unexpected, a second reading must confirm the first.
             let is_certain =
                 (is_expected && self.running.len() <= 1) || (was_blocked && previous == self.waits);
             if !was_blocked || previous != self.waits {

@@ -206,8 +206,8 @@ impl Cluster {
         }
     }
 
-    /// Makes a region start at each of the tables, and returns their key prefixes. The tables must be new, and
-    /// listed in the order of their creation.
+    /// Makes a region start at each of the tables, and returns their key prefixes. The tables must be new,
+    /// and listed in the order of their creation.
     pub fn split_tables(&self, tables: &[&str]) -> Vec<TablePrefix> {
         let first = self.region_of_table(tables[0]).unwrap();
         let id = first.id.to_string();
@@ -321,8 +321,8 @@ impl Cluster {
         self.doctor_with(&[]).await
     }
 
-    /// Like [`Cluster::doctor`], with further flags. If it fails without printing a problem, its error is returned as a
-    /// finding of the check `failed`.
+    /// Like [`Cluster::doctor`], with further flags. If it fails without printing a problem, its error is
+    /// returned as a finding of the check `failed`.
     pub async fn doctor_with(&self, flags: &[&str]) -> Vec<(String, String)> {
         let mut command = tokio::process::Command::new(binary().unwrap());
         command.args(["doctor", "--pd", &self.pd_endpoints().join(",")]).args(flags).kill_on_drop(true);
@@ -350,8 +350,8 @@ impl Cluster {
         self.processes().find_map(ServerProcess::unexpected_exit)
     }
 
-    /// Clears all network, disk and clock faults and resumes or restarts every process. PD starts first, because the
-    /// other processes exit if they cannot reach it.
+    /// Clears all network, disk and clock faults and resumes or restarts every process. PD starts first,
+    /// because the other processes exit if they cannot reach it.
     pub async fn heal(&self) {
         if let Some(network) = &self.network {
             network.heal();

@@ -112,8 +112,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Defines `count` nodes without starting them. They join the first three, and get `kv_settings` appended to
-    /// the `[raft]` section of their stores.
+    /// Defines `count` nodes without starting them. They join the first three, and get `kv_settings` appended
+    /// to the `[raft]` section of their stores.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! The way Rutile is deployed, three nodes behind a load balancer, for tests that also run on a playground.
 //!
-//! Running all such tests on a cluster takes too long for every change, so `make test` runs a fixed [`selection`].
+//! Running all such tests on a cluster takes too long for every change, so `make test` runs a fixed
+//! [`selection`].
 
 pub mod selection;
 mod splitter;
@@ -37,8 +38,8 @@ pub struct BalancedCluster {
 }
 
 impl BalancedCluster {
-    /// Starts the nodes with `settings` appended to their configuration file, and waits until all serve SQL and hold
-    /// every region.
+    /// Starts the nodes with `settings` appended to their configuration file, and waits until all serve SQL
+    /// and hold every region.
     ///
     /// # Errors
     ///
@@ -135,8 +136,8 @@ pub struct ClientPorts {
     pub pd: u16,
 }
 
-/// The servers of a client test: a playground, or, if [`ON_CLUSTER`] is set, a [`BalancedCluster`] whose tables are
-/// split while the test runs.
+/// The servers of a client test: a playground, or, if [`ON_CLUSTER`] is set, a [`BalancedCluster`] whose
+/// tables are split while the test runs.
 pub struct Deployment {
     pub ports: ClientPorts,
     servers: Servers,

@@ -1,12 +1,13 @@
 //! The tests that `make test` runs on three nodes, in addition to a playground.
 //!
-//! A test belongs here if its result depends on something that a playground keeps in one process or one region.
-//! The lists are fixed, so that a failure is caused by the commit under test. With `CLUSTER_SHARE=all`, as in
-//! `make soak`, all tests run on three nodes.
+//! A test belongs here if its result depends on something that a playground keeps in one process or one
+//! region. The lists are fixed, so that a failure is caused by the commit under test. With
+//! `CLUSTER_SHARE=all`, as in `make soak`, all tests run on three nodes.
 
 use anyhow::{Result, bail, ensure};
 
-/// Files in `sqllogictest/cases`. Each new connection goes to another node, and every table and index is split.
+/// Files in `sqllogictest/cases`. Each new connection goes to another node, and every table and index is
+/// split.
 pub const SQL_CASES: &[&str] = &[
     // Grants and revokes apply to the logins and open sessions of other nodes.
     "accounts/privileges.slt",

@@ -16,8 +16,8 @@ const ROW_PREFIX_BYTES: usize = 11;
 const INDEX_PREFIX_BYTES: usize = 19;
 /// Number of keys that one scan reads.
 const SCAN_KEYS_MAX: usize = 256;
-/// A search covers only the keys around the last prefixes that were split, up to this number of prefixes. That
-/// bounds the cost of a search, and tests rarely return to older tables.
+/// A search covers only the keys around the last prefixes that were split, up to this number of prefixes.
+/// That bounds the cost of a search, and tests rarely return to older tables.
 const RECENT_PREFIXES: usize = 12;
 /// Time limit of a search, which may meet the locks of a transaction that the test keeps open.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);

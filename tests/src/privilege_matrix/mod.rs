@@ -1,10 +1,10 @@
 //! The privilege matrix: runs each statement of a file for each combination of an object and a grant, and
 //! compares the outcomes with those recorded from MySQL. `script.rs` describes the file format.
 //!
-//! A statement must have the same outcome on every execution path: on its first run, from the plan cache after
-//! root has run the same text, as a prepared statement, and in a session that ran and prepared it before its
-//! privileges were revoked. Only the first run is recorded, because MySQL's own error numbers vary between
-//! these paths.
+//! A statement must have the same outcome on every execution path: on its first run, from the plan cache
+//! after root has run the same text, as a prepared statement, and in a session that ran and prepared it
+//! before its privileges were revoked. Only the first run is recorded, because MySQL's own error numbers vary
+//! between these paths.
 
 mod script;
 

@@ -1,7 +1,8 @@
-//! Reads below the GC safe point. TiKV serves them, but a key that was written between the read's timestamp and the safe
-//! point has lost its earlier versions, and appears not to exist.
+//! Reads below the GC safe point. TiKV serves them, but a key that was written between the read's timestamp
+//! and the safe point has lost its earlier versions, and appears not to exist.
 //!
-//! The store behind the proxy never learns the safe point, so it refuses nothing and can tell which keys these are.
+//! The store behind the proxy never learns the safe point, so it refuses nothing and can tell which keys
+//! these are.
 
 use std::collections::HashSet;
 
@@ -14,7 +15,8 @@ use rutile_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use tonic::transport::Channel;
 
-/// Hides the collected keys from a read. Returns its response, unless the store can answer the changed request.
+/// Hides the collected keys from a read. Returns its response, unless the store can answer the changed
+/// request.
 ///
 /// # Errors
 ///

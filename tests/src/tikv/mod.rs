@@ -1,5 +1,5 @@
-//! A strict stand-in for a TiKV cluster: Rutile's own PD and store behind proxies that imitate the differences,
-//! and a SQL server that uses them.
+//! A strict stand-in for a TiKV cluster: Rutile's own PD and store behind proxies that imitate the
+//! differences, and a SQL server that uses them.
 //!
 //! - Stores report TiKV's version, and PD checks the versions that they register with.
 //! - Streams send their headers with the first response.
@@ -35,8 +35,8 @@ pub type RequestMatcher = fn(&Cmd) -> bool;
 /// Options of a [`TikvStandIn`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
-    /// Whether to split each table at some of the first rows and index entries written to it, so that even the
-    /// smallest tables span several regions.
+    /// Whether to split each table at some of the first rows and index entries written to it, so that even
+    /// the smallest tables span several regions.
     pub split_tables: bool,
     /// Latency added to each `CheckTxnStatus` request.
     pub status_delay: Duration,
@@ -154,8 +154,8 @@ impl TikvStandIn {
         self.proxy.response_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Makes the store execute the next matching request, but breaks the stream instead of responding. After a prewrite,
-    /// the region first splits at its last key.
+    /// Makes the store execute the next matching request, but breaks the stream instead of responding. After
+    /// a prewrite, the region first splits at its last key.
     pub fn lose_response_to(&self, matches: RequestMatcher) {
         *self.proxy.lose_response_to.lock() = Some(matches);
     }

@@ -45,8 +45,8 @@ pub(super) fn ranged_context(cmd: &Cmd) -> Option<&Context> {
     }
 }
 
-/// Removes the fields that TiKV would ignore from a request. Returns TiKV's response if it refuses the request
-/// because of the user's data. `region` is the addressed region, if its bounds are known.
+/// Removes the fields that TiKV would ignore from a request. Returns TiKV's response if it refuses the
+/// request because of the user's data. `region` is the addressed region, if its bounds are known.
 ///
 /// # Errors
 ///
@@ -119,8 +119,8 @@ fn check_has_timestamp(version: u64, keys: &[Bytes]) -> Result<()> {
     Ok(())
 }
 
-/// Rewrites a response of the HTTP API as TiKV's PD would send it. That PD reports no flow per second and does
-/// not sort regions.
+/// Rewrites a response of the HTTP API as TiKV's PD would send it. That PD reports no flow per second and
+/// does not sort regions.
 pub(super) fn apply_to_http_response(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(apply_to_http_response),

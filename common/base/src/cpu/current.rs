@@ -1,4 +1,5 @@
-//! The [`Task`] that a thread is running: its accounting, its yield points, and the hand-over of runtime workers.
+//! The [`Task`] that a thread is running: its accounting, its yield points, and the hand-over of runtime
+//! workers.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -142,9 +143,9 @@ pub fn poll_time() -> Option<Duration> {
     })
 }
 
-/// Runs a future as `task`. Beside short work, each poll of a long statement first hands the runtime worker over to
-/// another thread, so that no socket and no other task waits for it. A poll that computes for too long does so at a
-/// checkpoint.
+/// Runs a future as `task`. Beside short work, each poll of a long statement first hands the runtime worker
+/// over to another thread, so that no socket and no other task waits for it. A poll that computes for too
+/// long does so at a checkpoint.
 pub async fn scheduled<F: Future + Unpin>(task: Arc<Task>, mut future: F) -> F::Output {
     poll_fn(|cx| {
         let mut poll = || poll_as(&task, || Pin::new(&mut future).poll(cx));
@@ -167,9 +168,9 @@ pub fn inherit<F: Future>(future: F) -> impl Future<Output = F::Output> {
     })
 }
 
-/// Runs `work` as `task` on the calling thread, which must not be a runtime worker. While the task is long, the thread
-/// blocks for a turn at the start, and every 5 ms at a checkpoint, a yield point or a call of [`pace`]. It goes on
-/// without one after half a second, because it may hold locks.
+/// Runs `work` as `task` on the calling thread, which must not be a runtime worker. While the task is long,
+/// the thread blocks for a turn at the start, and every 5 ms at a checkpoint, a yield point or a call of
+/// [`pace`]. It goes on without one after half a second, because it may hold locks.
 pub fn paced<T>(task: Arc<Task>, work: impl FnOnce() -> T) -> T {
     let mut current = Current::new(task);
     current.begin_slice();
@@ -189,9 +190,9 @@ pub fn pace() {
     });
 }
 
-/// A yield point: pending while the current task is long and waits for a turn, which then lasts to the end of the poll.
-/// The wait has no limit, so the caller must not be in the middle of a request, or hold anything else that others may
-/// need unnoticed.
+/// A yield point: pending while the current task is long and waits for a turn, which then lasts to the end of
+/// the poll. The wait has no limit, so the caller must not be in the middle of a request, or hold anything
+/// else that others may need unnoticed.
 pub fn poll_turn(cx: &Context<'_>) -> Poll<()> {
     CURRENT.with_borrow_mut(|current| {
         let Some(current) = current else { return Poll::Ready(()) };
@@ -204,7 +205,8 @@ pub fn poll_turn(cx: &Context<'_>) -> Poll<()> {
     })
 }
 
-/// Lets other tasks run, and then passes the yield point of [`poll_turn`]. A task that has a turn first uses up its slice.
+/// Lets other tasks run, and then passes the yield point of [`poll_turn`]. A task that has a turn first uses
+/// up its slice.
 pub async fn yield_turn() {
     let has_turn =
         CURRENT.with_borrow(|current| current.as_ref().is_some_and(|current| current.turn.is_some()));
@@ -215,7 +217,8 @@ pub async fn yield_turn() {
     poll_fn(|cx| poll_turn(cx)).await;
 }
 
-/// Keeps a computation that does not yield from holding up others. With `precedes_long_work`, the next call may be far off.
+/// Keeps a computation that does not yield from holding up others. With `precedes_long_work`, the next call
+/// may be far off.
 pub(crate) fn at_checkpoint(precedes_long_work: bool) {
     CURRENT.with_borrow_mut(|current| {
         let Some(current) = current else { return };

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use super::group::{DEFAULT_WEIGHT, Group};
 
-/// The most cost that a group has to make up for. Work that could not wait thus holds up its group only briefly.
+/// The most cost that a group has to make up for. Work that could not wait thus holds up its group only
+/// briefly.
 const LEAD_MAX: Duration = Duration::from_millis(400);
 
-/// A queue that is first in, first out within a group, and serves the groups in proportion to their weights. A group
-/// saves nothing up while it has no items.
+/// A queue that is first in, first out within a group, and serves the groups in proportion to their weights.
+/// A group saves nothing up while it has no items.
 pub struct FairQueue<T> {
     lanes: Vec<Lane<T>>,
     /// The virtual time of the last [`FairQueue::pop`]. No lane is behind it.

@@ -37,7 +37,8 @@ impl Group {
         self.weight.load(Ordering::Relaxed)
     }
 
-    /// Returns the CPU time of the group's tasks in this process, including what stores have reported for them.
+    /// Returns the CPU time of the group's tasks in this process, including what stores have reported for
+    /// them.
     #[must_use]
     pub fn cpu(&self) -> Duration {
         Duration::from_nanos(self.cpu_ns.load(Ordering::Relaxed))

@@ -1,8 +1,9 @@
 //! The CPU scheduler of the process, which makes long work yield to short work.
 //!
-//! *Long work* is a statement that has used 50 ms of CPU time, the requests that it sends to the stores, and background
-//! work. It asks for a [`Turn`] before each slice of a few milliseconds, and is [charged](charge) for the CPU time
-//! afterwards. *Short work* only [reports](record_short) its CPU time. Nothing else, such as Raft, is ever delayed.
+//! *Long work* is a statement that has used 50 ms of CPU time, the requests that it sends to the stores, and
+//! background work. It asks for a [`Turn`] before each slice of a few milliseconds, and is [charged](charge)
+//! for the CPU time afterwards. *Short work* only [reports](record_short) its CPU time. Nothing else, such as
+//! Raft, is ever delayed.
 //!
 //! | Mode | When | Turns |
 //! |---|---|---|
@@ -10,9 +11,11 @@
 //! | Shared | several [groups](Group) do long work | by weight, one per core |
 //! | Free | otherwise, and always without [`install`] | granted at once |
 //!
-//! A turn expires whatever its holder does, so a holder that blocks or is never polled cannot stop the others.
+//! A turn expires whatever its holder does, so a holder that blocks or is never polled cannot stop the
+//! others.
 //!
-//! Nice values would be simpler, but they cannot be undone, invert priorities on mutexes, and guarantee no share.
+//! Nice values would be simpler, but they cannot be undone, invert priorities on mutexes, and guarantee no
+//! share.
 
 mod current;
 mod fair_queue;
@@ -49,9 +52,11 @@ const THREAD_NAME: &str = "cpu-scheduler";
 /// Interval between two rounds of the scheduler while there is long work, and while there is none.
 const BUSY_TICK: Duration = Duration::from_millis(5);
 const IDLE_TICK: Duration = Duration::from_millis(100);
-/// The most that one report of short work counts, so that a few slower statements do not pass for a busy application.
+/// The most that one report of short work counts, so that a few slower statements do not pass for a busy
+/// application.
 const SHORT_CPU_MAX: Duration = Duration::from_millis(2);
-/// Longest wait for a turn by a request or a thread. It is well below the time after which a client suspects a store.
+/// Longest wait for a turn by a request or a thread. It is well below the time after which a client suspects
+/// a store.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 static POLICY: LazyLock<Mutex<Policy<Waiter>>> =

@@ -1,5 +1,5 @@
-//! The decisions of the CPU scheduler: a token bucket whose rate is what short work leaves, in front of a fair queue.
-//! It reads no clock and wakes no task.
+//! The decisions of the CPU scheduler: a token bucket whose rate is what short work leaves, in front of a
+//! fair queue. It reads no clock and wakes no task.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ const LONG_SHARE_MIN: f64 = 0.15;
 const AVERAGE_SECONDS: f64 = 0.05;
 /// Short work from which long work is limited.
 const SHORT_CORES_MIN: f64 = 0.1;
-/// Time for which one short statement limits long work. Statements that wait behind long slices use little CPU time, so
-/// they would never reach `SHORT_CORES_MIN`.
+/// Time for which one short statement limits long work. Statements that wait behind long slices use little
+/// CPU time, so they would never reach `SHORT_CORES_MIN`.
 const STATEMENT_HOLD: Duration = Duration::from_millis(100);
 /// Time for which a group counts as active after a charge.
 const ACTIVE_HOLD: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Counts the sequential waits of a statement for other processes.
 //!
-//! The count is a logical clock: a response advances it to one more than it was when the request was sent. Requests that
-//! are in flight together therefore count once, whichever threads send them.
+//! The count is a logical clock: a response advances it to one more than it was when the request was sent.
+//! Requests that are in flight together therefore count once, whichever threads send them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,4 +1,5 @@
-//! Measures the CPU time of a thread. Unlike elapsed time, it does not grow while the thread is blocked or stopped.
+//! Measures the CPU time of a thread. Unlike elapsed time, it does not grow while the thread is blocked or
+//! stopped.
 #![allow(unsafe_code)]
 
 use std::cell::Cell;
@@ -29,8 +30,8 @@ fn read_clock(clock: libc::clockid_t) -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Runs `work`, and returns its result and its CPU time, which may be up to 1 ms too high. Short calls share one system
-/// call per millisecond.
+/// Runs `work`, and returns its result and its CPU time, which may be up to 1 ms too high. Short calls share
+/// one system call per millisecond.
 pub fn measure<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let start = Instant::now();
     let before = match READING.get() {

@@ -1,8 +1,8 @@
 //! Measures the memory that a computation allocates, like the per-thread memory tracker of ClickHouse.
 //!
 //! The allocator only counts. It never refuses an allocation, because that would abort the process; the next
-//! [checkpoint](crate::checkpoint) stops a computation that holds too much. In an executable that does not install
-//! [`CountingAllocator`], every measurement is zero.
+//! [checkpoint](crate::checkpoint) stops a computation that holds too much. In an executable that does not
+//! install [`CountingAllocator`], every measurement is zero.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
@@ -10,7 +10,8 @@ use std::cell::Cell;
 use std::marker::PhantomData;
 
 thread_local! {
-    /// The bytes that this thread has allocated, less those that it has freed. It wraps, so only differences have a meaning.
+    /// The bytes that this thread has allocated, less those that it has freed. It wraps, so only differences
+    /// have a meaning.
     static BALANCE_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
@@ -23,8 +24,8 @@ fn count(allocated_bytes: usize, freed_bytes: usize) {
         .with(|balance| balance.set(balance.get().wrapping_add(allocated_bytes).wrapping_sub(freed_bytes)));
 }
 
-// SAFETY: every call is forwarded unchanged. The counter has a constant initializer and no destructor, so using it
-// neither allocates nor panics.
+// SAFETY: every call is forwarded unchanged. The counter has a constant initializer and no destructor, so
+// using it neither allocates nor panics.
 unsafe impl<A: GlobalAlloc> GlobalAlloc for CountingAllocator<A> {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

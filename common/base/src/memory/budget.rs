@@ -1,9 +1,10 @@
-//! Memory accounting: buffered rows and large values are charged to a tracker, and through it to a tree of budgets.
+//! Memory accounting: buffered rows and large values are charged to a tracker, and through it to a tree of
+//! budgets.
 //!
-//! The process has one [`MemoryBudget`], which may have children, and each statement has a [`MemoryTracker`] with its own
-//! quota within a budget. A charge that exceeds any of these limits fails only that statement (error 8175). Whatever can
-//! spill does so earlier, at its tracker's *share*. Data that outlives its statement, such as cursor rows, keeps
-//! its [`Reservation`].
+//! The process has one [`MemoryBudget`], which may have children, and each statement has a [`MemoryTracker`]
+//! with its own quota within a budget. A charge that exceeds any of these limits fails only that statement
+//! (error 8175). Whatever can spill does so earlier, at its tracker's *share*. Data that outlives its
+//! statement, such as cursor rows, keeps its [`Reservation`].
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,7 +13,8 @@ use std::sync::{Arc, LazyLock};
 use super::Pressure;
 use crate::{Error, Result};
 
-/// A consumer of this size is large: it has to share the budget with the other large ones, and may not overdraw it.
+/// A consumer of this size is large: it has to share the budget with the other large ones, and may not
+/// overdraw it.
 const LARGE_BYTES_MIN: usize = 1 << 20;
 
 /// A memory limit that trackers share.
@@ -90,9 +92,11 @@ impl MemoryBudget {
         self.limit_bytes() / 4 * 3
     }
 
-    /// Charges this budget and its ancestors, or none of them, for a tracker whose new total is `tracker_bytes`.
+    /// Charges this budget and its ancestors, or none of them, for a tracker whose new total is
+    /// `tracker_bytes`.
     ///
-    /// Small consumers may overdraw by an eighth, so that reports which fill a budget do not fail short transactions.
+    /// Small consumers may overdraw by an eighth, so that reports which fill a budget do not fail short
+    /// transactions.
     fn try_charge(&self, bytes: usize, tracker_bytes: usize) -> bool {
         let limit = self.limit_bytes();
         let is_small = tracker_bytes <= (limit / 1024).min(LARGE_BYTES_MIN);
@@ -215,8 +219,8 @@ impl MemoryTracker {
         }
     }
 
-    /// Returns how much this tracker may hold before it should spill. That is its quota, unless the budget has to be
-    /// divided among several large consumers or the process is short of memory.
+    /// Returns how much this tracker may hold before it should spill. That is its quota, unless the budget
+    /// has to be divided among several large consumers or the process is short of memory.
     #[must_use]
     pub fn share_bytes(&self) -> usize {
         self.share_at(super::pressure())
@@ -229,8 +233,8 @@ impl MemoryTracker {
         smallest.map_or(usize::MAX, |limit| (limit / 32).clamp(4 << 20, 64 << 20)).min(self.quota_bytes)
     }
 
-    /// Returns how much of the shared part of the budgets nobody uses, or 0 if the process is short of memory. Buffers that
-    /// only speed work up take a small fraction of it, so that any number of them fit.
+    /// Returns how much of the shared part of the budgets nobody uses, or 0 if the process is short of
+    /// memory. Buffers that only speed work up take a small fraction of it, so that any number of them fit.
     #[must_use]
     pub fn spare_bytes(&self) -> usize {
         if super::pressure() >= Pressure::Spill {
@@ -309,7 +313,8 @@ impl Reservation {
         Arc::new(MemoryTracker::default()).reserve()
     }
 
-    /// Returns an empty reservation that belongs to no statement, and is limited only by the budget of the process.
+    /// Returns an empty reservation that belongs to no statement, and is limited only by the budget of the
+    /// process.
     #[must_use]
     pub fn in_process() -> Reservation {
         Arc::new(MemoryTracker::with_budget(MemoryBudget::process(), usize::MAX)).reserve()
@@ -349,8 +354,8 @@ impl Reservation {
         self.bytes = bytes;
     }
 
-    /// Like [`Reservation::force_resize`], for an owner that can spill. Returns false if it should spill now, and then
-    /// resize the reservation to what is left. That is never asked of less than 1 MiB.
+    /// Like [`Reservation::force_resize`], for an owner that can spill. Returns false if it should spill now,
+    /// and then resize the reservation to what is left. That is never asked of less than 1 MiB.
     pub fn resize_or_spill(&mut self, bytes: usize) -> bool {
         self.force_resize(bytes);
         // The last condition prevents tiny runs while something else fills the tracker.

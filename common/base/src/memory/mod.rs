@@ -1,8 +1,9 @@
 //! Memory control: one limit for the whole process.
 //!
-//! Two quantities are compared with the limit. *Charges* to the [`MemoryBudget`], which is half of the limit, decide
-//! which consumer spills or fails. *Resident memory* decides when the process as a whole must free memory, and also covers
-//! what is not charged: the storage engine, Raft, idle sessions, fragmentation and the executable.
+//! Two quantities are compared with the limit. *Charges* to the [`MemoryBudget`], which is half of the limit,
+//! decide which consumer spills or fails. *Resident memory* decides when the process as a whole must free
+//! memory, and also covers what is not charged: the storage engine, Raft, idle sessions, fragmentation and
+//! the executable.
 //!
 //! | resident, % of the limit | [`Pressure`] | effect, in addition to those above |
 //! |---|---|---|
@@ -11,8 +12,8 @@
 //! | 80 | `Queue` | new transactions wait, and stores throttle writes |
 //! | 85 | `Cancel` | the largest statement is cancelled |
 //!
-//! A monitor thread of the server publishes the pressure. Without it (in tools, unit tests and simulations) the
-//! pressure is `None` and caches have their full size.
+//! A monitor thread of the server publishes the pressure. Without it (in tools, unit tests and simulations)
+//! the pressure is `None` and caches have their full size.
 
 mod allocator;
 mod budget;
@@ -32,8 +33,8 @@ use crate::system_memory;
 /// The configured limit, or 0 if there is none.
 static LIMIT_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns the memory limit of the process: `memory-limit`, or else the size of the machine or container. Fixed sizes are
-/// fractions of it.
+/// Returns the memory limit of the process: `memory-limit`, or else the size of the machine or container.
+/// Fixed sizes are fractions of it.
 #[must_use]
 pub fn limit_bytes() -> usize {
     static DETECTED_BYTES: LazyLock<usize> = LazyLock::new(system_memory::memory_bytes);

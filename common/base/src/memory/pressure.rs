@@ -70,8 +70,8 @@ pub fn cache_bytes(full_bytes: usize) -> usize {
 
 /// A cache whose capacity follows [`cache_bytes`].
 pub trait Cache: Send + Sync {
-    /// Adopts the current capacity, and evicts what exceeds it. The monitor thread calls it after each change, in either
-    /// direction.
+    /// Adopts the current capacity, and evicts what exceeds it. The monitor thread calls it after each
+    /// change, in either direction.
     fn trim(&self);
 }
 

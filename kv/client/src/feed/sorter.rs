@@ -1,11 +1,12 @@
 //! Sorts the changes that a feed has received but not yet returned.
 //!
-//! Changes that do not fit in memory go to [sorted runs](rutile_runs). Many runs share a spill file, which is deleted when
-//! all of them have been read. The key of a record is the position of its change, and its payload is a `FeedChange` that
-//! has only the values.
+//! Changes that do not fit in memory go to [sorted runs](rutile_runs). Many runs share a spill file, which is
+//! deleted when all of them have been read. The key of a record is the position of its change, and its
+//! payload is a `FeedChange` that has only the values.
 //!
-//! The merge holds the current block of every run. A large change therefore gets a block of its own, and is preceded by a
-//! *placeholder*, a record with the same key and no payload. A run waits at the placeholder until it is the change's turn.
+//! The merge holds the current block of every run. A large change therefore gets a block of its own, and is
+//! preceded by a *placeholder*, a record with the same key and no payload. A run waits at the placeholder
+//! until it is the change's turn.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -70,7 +71,8 @@ fn write_change(writer: &mut RunWriter, change: FeedChange, position: &mut Vec<u
     writer.write_blocks()
 }
 
-/// Returns the change at a cursor, or `None` for a placeholder. The change is a copy, so it keeps no block in memory.
+/// Returns the change at a cursor, or `None` for a placeholder. The change is a copy, so it keeps no block in
+/// memory.
 fn read_change(cursor: &Cursor) -> io::Result<Option<FeedChange>> {
     let Some(entry) = cursor.current().filter(|entry| entry.seq == CHANGE) else { return Ok(None) };
     let (commit_ts, start_ts, key) = parse_position(entry.key);
@@ -78,8 +80,8 @@ fn read_change(cursor: &Cursor) -> io::Result<Option<FeedChange>> {
     Ok(Some(FeedChange { key: Bytes::copy_from_slice(key), start_ts, commit_ts, ..values }))
 }
 
-/// Sorts changes by `(commit_ts, start_ts, key)` and removes duplicates. Its methods may block on files. After an error
-/// it must be dropped.
+/// Sorts changes by `(commit_ts, start_ts, key)` and removes duplicates. Its methods may block on files.
+/// After an error it must be dropped.
 pub(super) struct Sorter {
     bytes_max: usize,
     /// The changes in memory; in descending order if `is_sorted`.

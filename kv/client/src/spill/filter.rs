@@ -54,7 +54,8 @@ pub(crate) struct FilteredWriter {
 }
 
 impl FilteredWriter {
-    /// Starts a run in memory, whose filter is sized for `filter_keys` keys. Zero suits a run that is only scanned.
+    /// Starts a run in memory, whose filter is sized for `filter_keys` keys. Zero suits a run that is only
+    /// scanned.
     pub fn new(config: &SpillConfig, filter_keys: usize) -> Self {
         FilteredWriter::with_file(config, filter_keys, None)
     }

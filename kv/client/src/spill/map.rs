@@ -56,8 +56,8 @@ impl<V: Record> SpillMap<V> {
         }
     }
 
-    /// Like [`SpillMap::get`], for a key that will be inserted if it is absent. Its absence is noted in the memtable, so
-    /// that no lookup searches the runs for it again before the next flush.
+    /// Like [`SpillMap::get`], for a key that will be inserted if it is absent. Its absence is noted in the
+    /// memtable, so that no lookup searches the runs for it again before the next flush.
     pub(crate) fn get_before_insert(&mut self, key: &[u8]) -> Option<Cow<'_, V>> {
         if self.runs.is_empty() {
             return self.get(key);
@@ -134,8 +134,8 @@ impl<V: Record> SpillMap<V> {
         }
     }
 
-    /// Returns at most `limit` entries, which is at least 1, from the start of a range, or from its end if `reverse` is
-    /// set. [`range_after`](super::range_after) returns the range of the next page.
+    /// Returns at most `limit` entries, which is at least 1, from the start of a range, or from its end if
+    /// `reverse` is set. [`range_after`](super::range_after) returns the range of the next page.
     #[must_use]
     pub fn page(&self, range: &KeyRange, reverse: bool, limit: usize) -> Page<V> {
         if self.runs.is_empty() {
@@ -211,7 +211,8 @@ impl<V: Record> SpillMap<V> {
         self.frozen_since(0)
     }
 
-    /// Like [`SpillMap::frozen`], but it may lack the entries that have not changed since [`RunSet::end`] was `seq`.
+    /// Like [`SpillMap::frozen`], but it may lack the entries that have not changed since [`RunSet::end`] was
+    /// `seq`.
     pub(crate) fn frozen_since(&self, seq: u64) -> SpillMap<V> {
         SpillMap { runs: self.runs.since(seq), ..SpillMap::default() }
     }
@@ -228,7 +229,8 @@ impl<V: Record> SpillMap<V> {
     ///
     /// # Errors
     ///
-    /// Returns `Error::Spill` if a file cannot be written, which leaves the contents intact, or if a read has ever failed.
+    /// Returns `Error::Spill` if a file cannot be written, which leaves the contents intact, or if a read has
+    /// ever failed.
     pub async fn spill_if_needed(&mut self, config: &SpillConfig) -> Result<()> {
         if self.update_charge(config) {
             self.flush(config);

@@ -1,12 +1,13 @@
 //! Ordered maps that spill to local disk, as small log-structured merge trees (O'Neil et al., 1996).
 //!
-//! Writes go to a tree in memory, the *memtable*. A *flush* serializes it into an immutable sorted [run](rutile_runs), which is still
-//! in memory. [Jobs](Job) then write runs to [spill files](rutile_base::spill) and merge them. A flush does no I/O and a
-//! job needs no access to the map, so an owner never holds a mutex while it writes, and a job that fails or is cancelled
-//! loses nothing.
+//! Writes go to a tree in memory, the *memtable*. A *flush* serializes it into an immutable sorted
+//! [run](rutile_runs), which is still in memory. [Jobs](Job) then write runs to [spill
+//! files](rutile_base::spill) and merge them. A flush does no I/O and a job needs no access to the map, so an
+//! owner never holds a mutex while it writes, and a job that fails or is cancelled loses nothing.
 //!
-//! Reads are synchronous and return no error. One that fails finds nothing, and makes [`SpillMap::check`] fail from then
-//! on. The owner must call that before it reveals or commits anything that it has computed from its reads.
+//! Reads are synchronous and return no error. One that fails finds nothing, and makes [`SpillMap::check`]
+//! fail from then on. The owner must call that before it reveals or commits anything that it has computed
+//! from its reads.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -64,7 +65,8 @@ impl Default for SpillConfig {
 }
 
 impl SpillConfig {
-    /// Returns a deterministic configuration for tests, with which everything spills at once, but stays in memory.
+    /// Returns a deterministic configuration for tests, with which everything spills at once, but stays in
+    /// memory.
     #[must_use]
     pub const fn tiny() -> Self {
         SpillConfig {
@@ -88,7 +90,8 @@ impl SpillConfig {
     }
 }
 
-/// A charge to a memory budget. By default that is the process's, and the charge costs nothing while the usage is small.
+/// A charge to a memory budget. By default that is the process's, and the charge costs nothing while the
+/// usage is small.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryCharge(Option<Reservation>);
 
@@ -149,8 +152,8 @@ impl<V: Record> Record for Option<V> {
     }
 }
 
-/// Entries in scan order, and the last examined key if there may be more. A short or empty page is the end only if that
-/// key is `None`.
+/// Entries in scan order, and the last examined key if there may be more. A short or empty page is the end
+/// only if that key is `None`.
 pub type Page<V> = (Vec<(Bytes, V)>, Option<Bytes>);
 
 /// Returns what is left of `range` after a page whose last examined key is `last`, or `None` at the end.
@@ -168,8 +171,8 @@ pub fn range_after(range: &KeyRange, last: Option<Bytes>, reverse: bool) -> Opti
     (!rest.is_empty()).then_some(rest)
 }
 
-/// Merges two pages that start at the same key into one of at most `limit` entries, which is at least 1. It ends where
-/// the first of them ends. For a key that both have, `newer` takes precedence.
+/// Merges two pages that start at the same key into one of at most `limit` entries, which is at least 1. It
+/// ends where the first of them ends. For a key that both have, `newer` takes precedence.
 #[must_use]
 pub fn merge_pages<V>(newer: Page<V>, older: Page<V>, reverse: bool, limit: usize) -> Page<V> {
     let precedes = |a: &Bytes, b: &Bytes| if reverse { a > b } else { a < b };
@@ -213,7 +216,8 @@ pub(crate) fn entries_in<'a, V>(
     tree.range::<[u8], _>((Bound::Included(start), end))
 }
 
-/// Examines the first `limit` entries of a range of a tree in scan order, and returns those that `read` finds a value for.
+/// Examines the first `limit` entries of a range of a tree in scan order, and returns those that `read` finds
+/// a value for.
 pub(crate) fn tree_page<T, V>(
     tree: &BTreeMap<Bytes, T>,
     range: &KeyRange,

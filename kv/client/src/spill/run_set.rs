@@ -1,8 +1,9 @@
 //! The runs of one map, and the jobs that write them to files and merge them.
 //!
-//! Runs cover consecutive intervals of sequence numbers, and records beyond the interval of their run are dead. The
-//! newest records can therefore be discarded without I/O. Merging is size-tiered: `fan_in` runs of one level become one of
-//! the next, so both the number of runs and the number of times that a record is written are logarithmic.
+//! Runs cover consecutive intervals of sequence numbers, and records beyond the interval of their run are
+//! dead. The newest records can therefore be discarded without I/O. Merging is size-tiered: `fan_in` runs of
+//! one level become one of the next, so both the number of runs and the number of times that a record is
+//! written are logarithmic.
 
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
@@ -125,7 +126,8 @@ impl RunSet {
         Ok(None)
     }
 
-    /// Examines at most `limit` keys of a range in scan order, and returns what [`RunSet::get`] finds for them.
+    /// Examines at most `limit` keys of a range in scan order, and returns what [`RunSet::get`] finds for
+    /// them.
     pub fn page(&self, range: &KeyRange, reverse: bool, limit: usize, below: u64) -> Page<Bytes> {
         self.or_fail(self.try_page(range, reverse, limit, below))
     }
@@ -211,7 +213,8 @@ impl RunSet {
         Some(Job { inputs: inputs.to_vec(), keeps_versions: self.keeps_versions, config: *config })
     }
 
-    /// Replaces the inputs of a job with its result. Does nothing if they have changed or belong to another set.
+    /// Replaces the inputs of a job with its result. Does nothing if they have changed or belong to another
+    /// set.
     pub fn install(&mut self, done: &Merged, config: &SpillConfig) {
         let is_same = |(a, b): (&RunRef, &RunRef)| Arc::ptr_eq(&a.run, &b.run) && a.end == b.end;
         let are_inputs = |parts: &[RunRef]| parts.iter().zip(&done.inputs).all(is_same);
@@ -342,7 +345,8 @@ impl Job {
         let file = if self.config.on_disk { Some(Arc::new(SpillFile::create()?)) } else { None };
         let filter_keys = self.inputs.iter().map(|part| part.filter.keys).sum();
         let mut writer = FilteredWriter::with_file(&self.config, filter_keys, file);
-        // The merge is stable, so adding the newest run first puts the records of each key in descending order.
+        // The merge is stable, so adding the newest run first puts the records of each key in descending
+        // order.
         let mut merge = Merge::new(0);
         for part in self.inputs.iter().rev() {
             merge.add(MergeInput { cursor: part.run.scan()?, end: part.end });

@@ -88,9 +88,9 @@ pub(super) fn remove_files(dir: &Path, key: Option<&DataKey>, files: &[FilePosit
 /// Cuts off the torn writes that RocksDB tolerates only without encryption:
 ///
 /// - The incomplete prefix of a WAL or of `IDENTITY`.
-/// - The zeros that a power failure can leave in place of the last write to a MANIFEST. RocksDB skips zeros, but not what
-///   they decrypt to. The first few stay, because they may be ciphertext; RocksDB ignores less than a header at the end of
-///   a file.
+/// - The zeros that a power failure can leave in place of the last write to a MANIFEST. RocksDB skips zeros,
+///   but not what they decrypt to. The first few stay, because they may be ciphertext; RocksDB ignores less
+///   than a header at the end of a file.
 pub(super) fn cut_torn_writes(dir: &Path) -> Result<()> {
     for name in file_names(dir)? {
         let is_manifest = name.starts_with(MANIFEST_PREFIX);

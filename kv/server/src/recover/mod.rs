@@ -1,7 +1,8 @@
 //! Offline recovery of the surviving stores after regions have permanently lost their quorum, modelled on
 //! CockroachDB's `debug recover`.
 //!
-//! 1. Each stopped survivor applies what it knows to be committed, and describes its replicas in a [`StoreReport`].
+//! 1. Each stopped survivor applies what it knows to be committed, and describes its replicas in a
+//!    [`StoreReport`].
 //! 2. [`Plan::new`] compares the reports, and cuts the key space into ranges with one successor each.
 //! 3. Each survivor replaces all its regions by the ranges that the plan gives it.
 //!

@@ -1,8 +1,10 @@
-//! The last stage of the sequencer: compresses chunks in parallel, and stores them while later events are encoded.
+//! The last stage of the sequencer: compresses chunks in parallel, and stores them while later events are
+//! encoded.
 //!
-//! Appends are stored in the order of the queue, one storage transaction at a time, and nothing is stored after a
-//! failure. What has been stored is therefore always a prefix of the queue, and a publication never precedes its chunks.
-//! Every storage transaction checks the epoch in the head, so a deposed sequencer cannot write.
+//! Appends are stored in the order of the queue, one storage transaction at a time, and nothing is stored
+//! after a failure. What has been stored is therefore always a prefix of the queue, and a publication never
+//! precedes its chunks. Every storage transaction checks the epoch in the head, so a deposed sequencer cannot
+//! write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +26,8 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Interval between the attempts to append on a full disk.
 const DISK_FULL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The state of the head that makes the stream visible up to `end`. It supersedes all earlier ones of its epoch.
+/// The state of the head that makes the stream visible up to `end`. It supersedes all earlier ones of its
+/// epoch.
 #[derive(Clone, Copy)]
 pub struct Publication {
     /// The stream up to `end` has exactly the transactions up to this timestamp.
@@ -126,8 +129,8 @@ pub fn run(
     })
 }
 
-/// Stores a batch, and waits while a disk is full. A new epoch would delete and rewrite the stored part of a large
-/// transaction, and GC could not remove that garbage before the log has passed it.
+/// Stores a batch, and waits while a disk is full. A new epoch would delete and rewrite the stored part of a
+/// large transaction, and GC could not remove that garbage before the log has passed it.
 async fn store(binlog: &Binlog, epoch: Fence, batch: &Batch) -> Result<()> {
     let mut has_warned = false;
     loop {

@@ -108,7 +108,8 @@ pub enum Purge<'a> {
 }
 
 impl Binlog {
-    /// Creates the handle. It knows nothing about the log until [`Binlog::refresh`] or [`Binlog::follow_head`].
+    /// Creates the handle. It knows nothing about the log until [`Binlog::refresh`] or
+    /// [`Binlog::follow_head`].
     pub fn new(catalog: Arc<Catalog>) -> Arc<Binlog> {
         let digest = Sha256::digest(catalog.client().cluster_id().get().to_be_bytes());
         let mut uuid: [u8; 16] = std::array::from_fn(|index| digest[index]);
@@ -134,7 +135,8 @@ impl Binlog {
         self.catalog.snapshot().binlog_enabled()
     }
 
-    /// Returns the cached state, without I/O. Call [`Binlog::sync`] first for a state that includes all commits.
+    /// Returns the cached state, without I/O. Call [`Binlog::sync`] first for a state that includes all
+    /// commits.
     pub fn state(&self) -> BinlogState {
         let head = self.cached();
         let lag = Duration::from_millis(rutile_client::clock::age_ms(Timestamp(head.checkpoint)));
@@ -163,8 +165,8 @@ impl Binlog {
         *self.settings.write() = settings;
     }
 
-    /// Turns the log on, unless it is. If it was on before, it continues in a new file, after an INCIDENT event
-    /// that stops consumers who have missed the changes in between.
+    /// Turns the log on, unless it is. If it was on before, it continues in a new file, after an INCIDENT
+    /// event that stops consumers who have missed the changes in between.
     ///
     /// # Errors
     ///
@@ -208,13 +210,13 @@ impl Binlog {
     }
 
     /// Waits until the log has reached `ts`, and returns the position that separates the transactions that a
-    /// snapshot at `ts` sees from those that it does not. A large transaction can make the wait arbitrarily long, so the
-    /// caller must be cancellable.
+    /// snapshot at `ts` sees from those that it does not. A large transaction can make the wait arbitrarily
+    /// long, so the caller must be cancellable.
     ///
     /// # Errors
     ///
-    /// Returns `NoBinaryLogging` if the log is off, and error 1236 if it has stopped or `ts` is before the retained
-    /// log.
+    /// Returns `NoBinaryLogging` if the log is off, and error 1236 if it has stopped or `ts` is before the
+    /// retained log.
     pub fn position_at(&self, ts: Timestamp) -> BoxFuture<'_, Result<BinlogPosition>> {
         Box::pin(async move {
             let is_reached = |head: &Head| head.is_open() && head.checkpoint >= ts.0;
@@ -259,8 +261,8 @@ impl Binlog {
         Ok(files.iter().zip(ends).map(row).collect())
     }
 
-    /// Executes FLUSH BINARY LOGS: closes the current file after all earlier commits. Does nothing while the log
-    /// is off. Waits as [`Binlog::position_at`] does.
+    /// Executes FLUSH BINARY LOGS: closes the current file after all earlier commits. Does nothing while the
+    /// log is off. Waits as [`Binlog::position_at`] does.
     ///
     /// # Errors
     ///
@@ -319,8 +321,8 @@ impl Binlog {
         Ok(())
     }
 
-    /// Frees the space of the purged files without waiting for the GC safe point, which a log that lacks space holds back
-    /// itself. `freed` is the result of the previous call, or 0.
+    /// Frees the space of the purged files without waiting for the GC safe point, which a log that lacks
+    /// space holds back itself. `freed` is the result of the previous call, or 0.
     ///
     /// # Errors
     ///
@@ -414,7 +416,8 @@ impl Binlog {
         self.catalog.change_and_sync(|schema| Ok(change(schema.binlog_enabled()).into_iter().collect())).await
     }
 
-    /// Marks the log as on from a fresh timestamp, unless it is. All servers must have loaded the catalog's flag.
+    /// Marks the log as on from a fresh timestamp, unless it is. All servers must have loaded the catalog's
+    /// flag.
     async fn start(&self) -> Result<()> {
         let now = self.client().timestamp().await?;
         let start = |head: &mut Head| {
@@ -481,8 +484,8 @@ pub async fn incident(client: &Client) -> Result<Option<String>> {
     Ok(storage::head(&client.snapshot(client.timestamp().await?)).await?.incident)
 }
 
-/// Makes the log continue in the timeline of a recovered cluster, unless it does. This applies to a log that is off
-/// too, because it may have been on in the period that was lost.
+/// Makes the log continue in the timeline of a recovered cluster, unless it does. This applies to a log that
+/// is off too, because it may have been on in the period that was lost.
 ///
 /// # Errors
 ///

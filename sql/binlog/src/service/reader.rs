@@ -169,8 +169,8 @@ impl BinlogReader {
         self.cursor.position()
     }
 
-    /// Returns the stored FORMAT_DESCRIPTION event of the file in which the reader started. The reader returns
-    /// that event itself only if it started at [`FIRST_OFFSET`].
+    /// Returns the stored FORMAT_DESCRIPTION event of the file in which the reader started. The reader
+    /// returns that event itself only if it started at [`FIRST_OFFSET`].
     pub fn format_description(&self) -> &Bytes {
         &self.format_description
     }

@@ -74,8 +74,8 @@ impl JobKind for BinlogRetention {
 }
 
 impl Binlog {
-    /// Advances the GC safe point, applies retention and deletes purged records. If `is_interrupted` is set, it
-    /// completes an interrupted statement that turned the log on or off instead.
+    /// Advances the GC safe point, applies retention and deletes purged records. If `is_interrupted` is set,
+    /// it completes an interrupted statement that turned the log on or off instead.
     async fn maintain_once(&self, is_interrupted: bool) -> Result<()> {
         if is_interrupted {
             let (snapshot, _) = self.snapshot().await?;

@@ -1,8 +1,9 @@
 //! Orders the row changes of a transaction so that a replica can apply them one by one.
 //!
-//! The change feed has each row's net change, in key order rather than statement order. The log has all deletes
-//! first, then the updates, then the inserts, so a unique value is always released before it is inserted again.
-//! An update is logged as a delete and an insert if an earlier update takes a unique value that it releases.
+//! The change feed has each row's net change, in key order rather than statement order. The log has all
+//! deletes first, then the updates, then the inserts, so a unique value is always released before it is
+//! inserted again. An update is logged as a delete and an insert if an earlier update takes a unique value
+//! that it releases.
 
 use std::collections::VecDeque;
 use std::io;
@@ -51,7 +52,8 @@ impl TransactionRows {
 
     /// Adds the change of a stored row. A change that leaves all logged columns as they were is dropped.
     ///
-    /// A row that cannot be decoded or encoded makes the transaction incomplete. A retry would fail again, and stall the log.
+    /// A row that cannot be decoded or encoded makes the transaction incomplete. A retry would fail again,
+    /// and stall the log.
     pub fn add(
         &mut self,
         eval: &EvalContext,
@@ -98,7 +100,8 @@ impl TransactionRows {
                     hash_unique_keys(info, index, after, &handle, &mut taken)?;
                 }
             }
-            // Without a primary key, MySQL applies the rows of an event in the order in which its scan finds them.
+            // Without a primary key, MySQL applies the rows of an event in the order in which its scan finds
+            // them.
             if info.primary().is_none() {
                 released.append(&mut taken);
                 taken.clone_from(&released);
@@ -156,8 +159,8 @@ impl TransactionRows {
     }
 }
 
-/// The row events that insert the rows of a table, encoded page by page from a snapshot. They take no disk space, and
-/// are the same each time that they are read.
+/// The row events that insert the rows of a table, encoded page by page from a snapshot. They take no disk
+/// space, and are the same each time that they are read.
 pub struct TableContents<'a> {
     snapshot: &'a Snapshot,
     table: &'a LoggedTable,
@@ -180,7 +183,8 @@ impl<'a> TableContents<'a> {
         TableContents { snapshot, table, eval, remaining, scanner: None, rows }
     }
 
-    /// Returns the next whole events, which may be none for a page of few rows. Ends early at a row that cannot be logged.
+    /// Returns the next whole events, which may be none for a page of few rows. Ends early at a row that
+    /// cannot be logged.
     ///
     /// # Errors
     ///
@@ -250,7 +254,8 @@ struct Piece {
     offset: u64,
     stored_bytes: usize,
     events_bytes: usize,
-    /// The CRC32 of the stored bytes. The events' own checksums are replaced unchecked when they enter the log.
+    /// The CRC32 of the stored bytes. The events' own checksums are replaced unchecked when they enter the
+    /// log.
     checksum: u32,
 }
 
@@ -279,7 +284,8 @@ fn spill_error(error: io::Error) -> Error {
     Error::internal(format!("cannot spill a transaction of the binary log: {error}"))
 }
 
-/// The hashes of the unique values that the updates so far have taken. A hash collision only splits an update.
+/// The hashes of the unique values that the updates so far have taken. A hash collision only splits an
+/// update.
 #[derive(Default)]
 struct UniqueValues(AHashSet<u64>);
 

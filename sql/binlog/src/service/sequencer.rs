@@ -33,7 +33,8 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_CHECKPOINT_MS: u64 = 2_000;
 /// Duration from which a failed attempt of the sequencer is too expensive to repeat at once.
 const LONG_ATTEMPT: Duration = Duration::from_secs(5);
-/// Age of the checkpoint from which deposing the sequencer may discard much work. It exceeds an ordinary failover.
+/// Age of the checkpoint from which deposing the sequencer may discard much work. It exceeds an ordinary
+/// failover.
 const LONG_LAG_MS: u64 = 10_000;
 
 /// The job that runs the sequencer whenever the log is on. A new sequencer deposes the old sequencer.
@@ -62,8 +63,8 @@ impl JobKind for BinlogSequencer {
         let head = self.binlog.cached();
         let mut jobs = Vec::new();
         if head.is_running() {
-            // A new sequencer starts a large transaction over, so one late renewal of a busy server must not be enough
-            // to depose its sequencer then.
+            // A new sequencer starts a large transaction over, so one late renewal of a busy server must not
+            // be enough to depose its sequencer then.
             let is_far_behind = clock::age_ms(Timestamp(head.checkpoint)) >= LONG_LAG_MS;
             let delay = if is_far_behind {
                 FailoverDelay::UntilLeaseExpires
@@ -96,8 +97,8 @@ impl Binlog {
         self.is_enabled() || self.cached().enabled
     }
 
-    /// Keeps the cached head current, until the future is dropped. A cluster that has never had a log sees no requests
-    /// after the first.
+    /// Keeps the cached head current, until the future is dropped. A cluster that has never had a log sees no
+    /// requests after the first.
     pub async fn follow_head(self: Arc<Self>) {
         let mut polled = None::<Instant>;
         loop {
@@ -153,8 +154,8 @@ impl Binlog {
         storage::delete(self.client(), storage::unpublished(head), |stored| stored.check_epoch(epoch))
             .await?;
         let (sender, queue) = mpsc::channel(APPENDS_MAX);
-        // The task is never aborted, because an interrupted commit would leave the head locked. It ends with the queue,
-        // or at the next epoch.
+        // The task is never aborted, because an interrupted commit would leave the head locked. It ends with
+        // the queue, or at the next epoch.
         let appending = tokio::spawn(appender::run(Arc::clone(self), epoch, queue));
         let encoding = async move {
             let writer = LogWriter::open(&self.settings, self.uuid, server_version, head, sender).await?;
@@ -228,7 +229,8 @@ impl<'a> Sequencer<'a> {
                     tokio::task::yield_now().await;
                 }
                 FeedEvent::Resolved(ts) => sequencer.on_resolved(ts).await?,
-                // Rows are ingested only under IDs that are not logged yet. Publishing the table logs its contents.
+                // Rows are ingested only under IDs that are not logged yet. Publishing the table logs its
+                // contents.
                 FeedEvent::Ingested { .. } => {}
             }
         }

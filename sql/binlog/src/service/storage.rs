@@ -9,8 +9,8 @@
 //! mbinlog/h                Head as JSON
 //! ```
 //!
-//! Only the range `Head::start()..Head::end` is valid. Records before it await deletion. Records after it belong
-//! to a transaction that is still being written, or were left by a deposed sequencer.
+//! Only the range `Head::start()..Head::end` is valid. Records before it await deletion. Records after it
+//! belong to a transaction that is still being written, or were left by a deposed sequencer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +35,8 @@ const HEAD: u8 = b'h';
 const MARK_BYTES: usize = 24;
 const UPDATE_RETRIES_MAX: u64 = 100;
 const DELETE_KEYS_MAX: usize = 1024;
-/// Size of the values from which an update leaves half of a full disk's reserve to smaller ones, such as a purge.
+/// Size of the values from which an update leaves half of a full disk's reserve to smaller ones, such as a
+/// purge.
 const LARGE_UPDATE_BYTES: usize = 64 << 10;
 
 /// A key and its new value, or `None` to delete it.
@@ -67,7 +68,8 @@ impl Settings {
         self.get("server_id").map_or(1_000_004_000, |id| id as u32)
     }
 
-    /// Returns the size at which a file is closed. Retention removes whole files, so several must fit its limit.
+    /// Returns the size at which a file is closed. Retention removes whole files, so several must fit its
+    /// limit.
     pub(super) fn file_bytes_max(&self) -> u64 {
         self.get("max_binlog_size").unwrap_or(1 << 30).min(self.total_bytes_max() / 4).max(4096)
     }
@@ -361,8 +363,8 @@ pub async fn head(snapshot: &Snapshot) -> Result<Head> {
 ///
 /// # Errors
 ///
-/// Fails if `change` does, if the head cannot be read, or if the commit fails. Conflicts are retried a limited
-/// number of times.
+/// Fails if `change` does, if the head cannot be read, or if the commit fails. Conflicts are retried a
+/// limited number of times.
 pub async fn update(
     client: &Client,
     writes: &[Write],
@@ -423,7 +425,8 @@ pub async fn file_at(snapshot: &Snapshot, head: &Head, address: u64) -> Result<F
     files.into_iter().rfind(|file| file.start <= address).ok_or_else(|| corrupt(address))
 }
 
-/// Reads at least one and at most `limit` consecutive chunks. The first contains `address`, which must be valid.
+/// Reads at least one and at most `limit` consecutive chunks. The first contains `address`, which must be
+/// valid.
 ///
 /// # Errors
 ///
@@ -481,7 +484,8 @@ pub fn purged(head: &Head) -> [KeyRange; 2] {
     [range(CHUNK, head.swept, head.start() + 1), range(FILE, head.swept.saturating_sub(1), head.start())]
 }
 
-/// Returns the key range of the chunks that have been purged and deleted. Their old versions remain until GC removes them.
+/// Returns the key range of the chunks that have been purged and deleted. Their old versions remain until GC
+/// removes them.
 pub fn swept_chunks(head: &Head) -> KeyRange {
     range(CHUNK, 0, head.swept + 1)
 }

@@ -1,5 +1,5 @@
-//! The table definitions at the sequencer's position in the change feed. The server's own schema cannot be used,
-//! because it may be ahead of that position.
+//! The table definitions at the sequencer's position in the change feed. The server's own schema cannot be
+//! used, because it may be ahead of that position.
 
 use std::sync::Arc;
 
@@ -63,8 +63,8 @@ impl LoggedTables {
         Some(table)
     }
 
-    /// Returns the table of a row key. Returns `None` for other keys and for rows that no table shows, such as
-    /// the copies that a rebuild makes.
+    /// Returns the table of a row key. Returns `None` for other keys and for rows that no table shows, such
+    /// as the copies that a rebuild makes.
     pub fn describe_row(&mut self, key: &[u8]) -> Option<&LoggedTable> {
         let is_row = key.get(..scan::PREFIX_LEN)?.ends_with(&scan::RECORD_PREFIX_SEP[..]);
         let id = *self.owners.get(&row::table_of_key(key)).filter(|_| is_row)?;

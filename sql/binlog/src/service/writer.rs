@@ -1,7 +1,8 @@
 //! Turns transactions into the log's stream: assigns GTIDs and positions, rotates files and cuts chunks.
 //!
-//! The writer only queues the chunks for the `appender`, and waits while that queue is full. Readers see them once a later
-//! [`LogWriter::publish`] has been stored, which moves the end of the log and the checkpoint together.
+//! The writer only queues the chunks for the `appender`, and waits while that queue is full. Readers see them
+//! once a later [`LogWriter::publish`] has been stored, which moves the end of the log and the checkpoint
+//! together.
 
 use parking_lot::RwLock;
 use rutile_client::{Snapshot, clock};
@@ -21,7 +22,8 @@ use crate::{EventWriter, Gtid, MAGIC, Query};
 
 /// Size of the tail from which it is queued in the middle of a transaction.
 const TAIL_BYTES: usize = 4 * CHUNK_BYTES_MAX;
-/// Size of the unpublished events from which the sequencer publishes them without waiting for a resolved timestamp.
+/// Size of the unpublished events from which the sequencer publishes them without waiting for a resolved
+/// timestamp.
 const PUBLISH_BYTES: u64 = 1 << 20;
 /// Increase of the file number at a recovery, so that no name of a lost file is used again.
 const TIMELINE_FILE_STEP: u32 = 100_000;
@@ -180,8 +182,8 @@ impl<'a> LogWriter<'a> {
         Ok(())
     }
 
-    /// Appends a transaction that inserts the rows of a table, if it has any, at the timestamp of `snapshot`. The table is
-    /// read twice, because the transaction's first event holds its length.
+    /// Appends a transaction that inserts the rows of a table, if it has any, at the timestamp of `snapshot`.
+    /// The table is read twice, because the transaction's first event holds its length.
     ///
     /// # Errors
     ///
@@ -247,7 +249,8 @@ impl<'a> LogWriter<'a> {
         }
     }
 
-    /// Starts a new file if the current one is full, or starts before the address that FLUSH BINARY LOGS has requested.
+    /// Starts a new file if the current one is full, or starts before the address that FLUSH BINARY LOGS has
+    /// requested.
     pub fn rotate_if_due(&mut self, now: Timestamp, rotate_before: u64) {
         if self.file.start < rotate_before {
             self.rotate(now, 1);
@@ -256,7 +259,8 @@ impl<'a> LogWriter<'a> {
         }
     }
 
-    /// Queues everything appended, to be made visible. It must be exactly the transactions up to `checkpoint`.
+    /// Queues everything appended, to be made visible. It must be exactly the transactions up to
+    /// `checkpoint`.
     ///
     /// # Errors
     ///
@@ -385,7 +389,8 @@ mod tests {
             }
         }
 
-        /// Runs a new sequencer, which fails after `batches_max` storage transactions of up to `appends_max` appends.
+        /// Runs a new sequencer, which fails after `batches_max` storage transactions of up to `appends_max`
+        /// appends.
         async fn run_epoch(&mut self, appends_max: usize, batches_max: usize) {
             self.head.epoch += 1;
             let head = self.head.clone();

@@ -599,7 +599,8 @@ impl Catalog {
         Box::pin(async move { jobs::run(kind, &self.membership, &self.local_jobs).await })
     }
 
-    /// Registers a schema change or clone that a statement starts. Returns `None` if this server already runs it.
+    /// Registers a schema change or clone that a statement starts. Returns `None` if this server already runs
+    /// it.
     pub fn register_job(&self, job: JobId) -> Option<JobGuard> {
         self.local_jobs.register(JobKey::Ddl(job))
     }

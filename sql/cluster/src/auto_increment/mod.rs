@@ -4,18 +4,19 @@
 //!
 //! Invariants:
 //!
-//! 1. **Unique.** A leader issues only values up to a bound that it has stored, and starts above the bound that it
-//!    found. The transaction that raises a bound checks the leader's term in its snapshot. It therefore starts before
-//!    any such transaction of a successor, which either sees its write or conflicts with it. No clock is involved.
-//!    A leader that steps down lowers the bounds to its last values. It has stopped answering by then, and the same
-//!    transaction writes the leader record, so it commits before the next term begins or not at all.
-//! 2. **Ordered.** A request that begins after another has ended sees its effect, whether that issued a value or
-//!    recorded an explicit one. Within a term, memory ensures this. Across terms, the *caller* checks that no successor
-//!    had begun to serve when the request began. It compares a new timestamp with the lease in the answer, which a
-//!    successor waits out (see `election`), and if that lease has expired, it reads the current term. The answers of
-//!    a leader that was stalled or cut off are thus rejected.
-//! 3. **Dense.** Values are skipped only if a new leader continues above the bound of one that has failed, or an answer is
-//!    lost. Values that a statement has taken are never given back.
+//! 1. **Unique.** A leader issues only values up to a bound that it has stored, and starts above the bound
+//!    that it found. The transaction that raises a bound checks the leader's term in its snapshot. It
+//!    therefore starts before any such transaction of a successor, which either sees its write or conflicts
+//!    with it. No clock is involved. A leader that steps down lowers the bounds to its last values. It has
+//!    stopped answering by then, and the same transaction writes the leader record, so it commits before the
+//!    next term begins or not at all.
+//! 2. **Ordered.** A request that begins after another has ended sees its effect, whether that issued a value
+//!    or recorded an explicit one. Within a term, memory ensures this. Across terms, the *caller* checks that
+//!    no successor had begun to serve when the request began. It compares a new timestamp with the lease in
+//!    the answer, which a successor waits out (see `election`), and if that lease has expired, it reads the
+//!    current term. The answers of a leader that was stalled or cut off are thus rejected.
+//! 3. **Dense.** Values are skipped only if a new leader continues above the bound of one that has failed, or
+//!    an answer is lost. Values that a statement has taken are never given back.
 //!
 //! A request that is repeated or late takes values that remain unused, which only leaves a gap.
 

@@ -1,7 +1,8 @@
-//! Fencing tokens. A job's record holds a token, a claim replaces it, and every write of an attempt checks it.
+//! Fencing tokens. A job's record holds a token, a claim replaces it, and every write of an attempt checks
+//! it.
 //!
-//! Both must happen in a transaction that writes or locks the record, so that they conflict with each other. See
-//! Kleppmann, *Designing Data-Intensive Applications*, chapter 8, "Fencing tokens".
+//! Both must happen in a transaction that writes or locks the record, so that they conflict with each other.
+//! See Kleppmann, *Designing Data-Intensive Applications*, chapter 8, "Fencing tokens".
 
 use rutile_error::{Error, Result};
 use rutile_schema::model::job::DdlJob;

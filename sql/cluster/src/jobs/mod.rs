@@ -1,8 +1,8 @@
 //! The job runner: claiming, fencing, takeover, retries, rate limits and progress of background jobs.
 //!
-//! A *job* is work that outlives a server, and whose state is stored in the cluster. An *attempt* is one run of a job
-//! on one server. Each [`JobKind`] lists its unfinished jobs and resumes a job from its stored state. The rest is
-//! shared:
+//! A *job* is work that outlives a server, and whose state is stored in the cluster. An *attempt* is one run
+//! of a job on one server. Each [`JobKind`] lists its unfinished jobs and resumes a job from its stored
+//! state. The rest is shared:
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -14,12 +14,14 @@
 //! Invariants:
 //!
 //! - A server runs at most one attempt of a job at a time ([`LocalJobs`]).
-//! - Once a claim has committed, no earlier attempt commits anything, wherever it has stalled ([`Fence`]). Row expiry,
-//!   statistics and pruning have no fence, because their work is safe to repeat.
-//! - Safety does not depend on the placement. Two servers that see different registries may both start an attempt.
+//! - Once a claim has committed, no earlier attempt commits anything, wherever it has stalled ([`Fence`]).
+//!   Row expiry, statistics and pruning have no fence, because their work is safe to repeat.
+//! - Safety does not depend on the placement. Two servers that see different registries may both start an
+//!   attempt.
 //!
-//! The records, fences and [weights](crate::tasks) are those of release 0.5.0, so the servers of both releases take
-//! jobs over from each other. The model is CockroachDB's `jobs.Registry`. See `docs/architecture/jobs.md`.
+//! The records, fences and [weights](crate::tasks) are those of release 0.5.0, so the servers of both
+//! releases take jobs over from each other. The model is CockroachDB's `jobs.Registry`. See
+//! `docs/architecture/jobs.md`.
 
 mod fence;
 mod placement;

@@ -8,8 +8,8 @@ pub enum Placement {
     /// The job stays on its owner, where its client waits. If the owner is unresponsive, the server that has
     /// [`ClusterTask::JobFailover`] takes the job over.
     Owned { owner: u64 },
-    /// The job follows the assignment of `task`, but moves only when its owner has released it or has lost its lease.
-    /// This suits jobs that also write outside the cluster, where no fence reaches.
+    /// The job follows the assignment of `task`, but moves only when its owner has released it or has lost
+    /// its lease. This suits jobs that also write outside the cluster, where no fence reaches.
     HandedOver { task: ClusterTask, owner: Option<u64> },
     /// The job runs while `task` is assigned to the server.
     WhileAssigned { task: ClusterTask, delay: FailoverDelay },

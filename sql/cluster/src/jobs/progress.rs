@@ -14,8 +14,9 @@ const SLICE: Duration = Duration::from_millis(100);
 
 /// Limits the units of work per second, such as rows or bytes, for all workers of a job together.
 ///
-/// It uses the generic cell rate algorithm: work moves a deadline into the future, and the worker sleeps until the
-/// deadline. At 1,000 rows per second, 300 rows that took 100 ms to write are followed by a sleep of 200 ms.
+/// It uses the generic cell rate algorithm: work moves a deadline into the future, and the worker sleeps
+/// until the deadline. At 1,000 rows per second, 300 rows that took 100 ms to write are followed by a sleep
+/// of 200 ms.
 #[derive(Default)]
 pub struct RateLimiter {
     /// 0 means unlimited.
@@ -42,8 +43,8 @@ impl RateLimiter {
         }
     }
 
-    /// Like [`RateLimiter::admit`], but admits only as many of the `units` as take about 100 ms, and at least one.
-    /// Returns their number.
+    /// Like [`RateLimiter::admit`], but admits only as many of the `units` as take about 100 ms, and at least
+    /// one. Returns their number.
     pub async fn admit_some(&self, units: u64) -> u64 {
         let (admitted, deadline) = self.reserve(units, Instant::now());
         if let Some(deadline) = deadline {

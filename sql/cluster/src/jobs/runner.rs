@@ -1,7 +1,8 @@
 //! The loop that runs the jobs of one kind on one server.
 //!
-//! At each poll it lists the unfinished jobs, stops the attempts that no longer belong on this server, and starts the
-//! attempts that do. It reads the registry only if a decision depends on it, so an idle kind costs no request.
+//! At each poll it lists the unfinished jobs, stops the attempts that no longer belong on this server, and
+//! starts the attempts that do. It reads the registry only if a decision depends on it, so an idle kind costs
+//! no request.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ use crate::tasks::ServerView;
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The longest pause between attempts that discard their work.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
-/// The pause between the end of an attempt and the next poll. It keeps attempts that end at once from taking a CPU.
+/// The pause between the end of an attempt and the next poll. It keeps attempts that end at once from taking
+/// a CPU.
 const PAUSE_AFTER_ATTEMPT: Duration = Duration::from_millis(10);
 /// A job that names this server but has not run for this long was abandoned, rather than just submitted.
 const START_GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -81,8 +83,8 @@ pub struct PendingJob {
 }
 
 impl PendingJob {
-    /// Describes a job. `resume` is called if this server is to run it. It claims the job, and continues from the
-    /// stored state. If it fails or panics, the job is resumed again after a pause.
+    /// Describes a job. `resume` is called if this server is to run it. It claims the job, and continues from
+    /// the stored state. If it fails or panics, the job is resumed again after a pause.
     pub fn new<F>(
         key: JobKey,
         placement: Placement,
@@ -132,8 +134,8 @@ impl Attempt {
         self.claimant
     }
 
-    /// Returns whether the runner has asked the attempt to stop. The attempt should then return at its next safe
-    /// point, because the job cannot start again on this server until it has returned.
+    /// Returns whether the runner has asked the attempt to stop. The attempt should then return at its next
+    /// safe point, because the job cannot start again on this server until it has returned.
     pub fn is_stopped(&self) -> bool {
         self.stop.is_cancelled()
     }
@@ -148,7 +150,8 @@ impl Attempt {
         tokio::time::timeout(duration, self.stopped()).await.is_err()
     }
 
-    /// Records that the failure of this attempt discards much work. The pause doubles with each such failure in a row.
+    /// Records that the failure of this attempt discards much work. The pause doubles with each such failure
+    /// in a row.
     pub fn note_discarded_work(&self) {
         self.has_discarded_work.store(true, Ordering::Relaxed);
     }
@@ -161,8 +164,8 @@ pub struct LocalJobs(Arc<DashSet<JobKey>>);
 impl LocalJobs {
     /// Registers an attempt. Returns `None` if this server is already running the job.
     ///
-    /// A statement that starts a job by itself registers the job too. An earlier attempt must end first even if another
-    /// server has owned the job in between, because both attempts would have the same fence.
+    /// A statement that starts a job by itself registers the job too. An earlier attempt must end first even
+    /// if another server has owned the job in between, because both attempts would have the same fence.
     pub fn register(&self, key: JobKey) -> Option<JobGuard> {
         self.0.insert(key.clone()).then(|| JobGuard { key, jobs: Arc::clone(&self.0) })
     }
@@ -186,7 +189,8 @@ impl Drop for JobGuard {
 }
 
 /// Runs the jobs of a kind until the future is dropped, which aborts their attempts. Only the attempts of
-/// [owned](Placement::Owned) jobs continue, like the jobs that statements have started, until the catalog stops.
+/// [owned](Placement::Owned) jobs continue, like the jobs that statements have started, until the catalog
+/// stops.
 pub async fn run(kind: Arc<dyn JobKind>, membership: &Membership, local_jobs: &LocalJobs) {
     let mut runner = Runner {
         kind: Arc::clone(&kind),

@@ -1,8 +1,9 @@
 //! Enumerates the takeovers of a job among three servers, each of this release or of release 0.5.0.
 //!
-//! The model explores every order of polls, claims, writes, stalls, kills and recoveries. A server may stall between
-//! its decision and its claim, or between two writes. The rules of release 0.5.0 are written out here, independently of
-//! [`Placement`] and [`Fence`]. The system tests in `fault::takeover` do the same with real processes.
+//! The model explores every order of polls, claims, writes, stalls, kills and recoveries. A server may stall
+//! between its decision and its claim, or between two writes. The rules of release 0.5.0 are written out
+//! here, independently of [`Placement`] and [`Fence`]. The system tests in `fault::takeover` do the same with
+//! real processes.
 
 use std::collections::HashSet;
 

@@ -8,11 +8,11 @@
 //! from that table alone. A *strong* lock takes a round through the registry:
 //!
 //! 1. The requester writes a *claim* into its entry.
-//! 2. Every server reads the registry, and grants no conflicting lock from then on. It writes an acknowledgement into its
-//!    own entry, together with the conflicting locks and claims that it has.
-//! 3. The lock is granted once one read of the registry shows the claim, an acknowledgement from every other server, and
-//!    no conflict. On a conflict the claim becomes a *pending* request, which holds up requests of lower priority, and is
-//!    made again later.
+//! 2. Every server reads the registry, and grants no conflicting lock from then on. It writes an
+//!    acknowledgement into its own entry, together with the conflicting locks and claims that it has.
+//! 3. The lock is granted once one read of the registry shows the claim, an acknowledgement from every other
+//!    server, and no conflict. On a conflict the claim becomes a *pending* request, which holds up requests
+//!    of lower priority, and is made again later.
 //!
 //! A server that joins writes its entry before it reads the registry, so it either sees a claim or is waited
 //! for. It loads the catalog between reading the registry and acting on it, so the next holder of a lock sees

@@ -6,11 +6,12 @@
 //!
 //! Invariants:
 //!
-//! - A request is handled at most once, and only by the process that it was addressed to (see `auth`). It may be
-//!   lost, and it may be handled after the caller's timeout or after a later request.
+//! - A request is handled at most once, and only by the process that it was addressed to (see `auth`). It may
+//!   be lost, and it may be handled after the caller's timeout or after a later request.
 //! - A handler that has started runs to completion, even if the caller gives up.
-//! - The cached registry contains every server that has introduced itself (`Peers::broadcast_registry_change`)
-//!   to this one. It can lack a server that could not reach this one, until the next [`Peers::update`].
+//! - The cached registry contains every server that has introduced itself
+//!   (`Peers::broadcast_registry_change`) to this one. It can lack a server that could not reach this one,
+//!   until the next [`Peers::update`].
 
 mod auth;
 mod number;

@@ -1,5 +1,5 @@
-//! Schema changes as a kind of [job](rutile_cluster::jobs): lists the unfinished changes, and resumes a change from
-//! its record.
+//! Schema changes as a kind of [job](rutile_cluster::jobs): lists the unfinished changes, and resumes a
+//! change from its record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +98,8 @@ impl Takeover {
     }
 }
 
-/// Takes a job over, and runs it. An owner that is merely slow finds out at its next step that it has lost the job.
+/// Takes a job over, and runs it. An owner that is merely slow finds out at its next step that it has lost
+/// the job.
 async fn resume(table: TableId, change: TableChange, host: JobHost, claimant: Claimant) -> Result<()> {
     let id = JobId(change.job as i64);
     let catalog = &host.catalog;

@@ -19,8 +19,8 @@ use crate::job_context::tables_with_jobs;
 
 /// Interval between prunings.
 const INTERVAL: Duration = Duration::from_secs(15);
-/// Number of prunings after which a pruning also visits the IDs that earlier prunings have passed. A job that was
-/// pruned while it was queued is written there again.
+/// Number of prunings after which a pruning also visits the IDs that earlier prunings have passed. A job that
+/// was pruned while it was queued is written there again.
 const FULL_PRUNING_ROUNDS: u32 = 40;
 /// Number of finished jobs retained.
 const HISTORY_MAX: usize = 1000;

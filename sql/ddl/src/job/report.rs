@@ -21,8 +21,8 @@ const SAVE_TICKS: u32 = 2;
 /// Number of ticks between renewals of the service safe point.
 const SAFE_POINT_TICKS: u32 = 120;
 
-/// Runs the `work` of a job beside its background task. Afterwards it removes the job's service safe point, unless the
-/// next owner needs it.
+/// Runs the `work` of a job beside its background task. Afterwards it removes the job's service safe point,
+/// unless the next owner needs it.
 pub async fn alongside<T>(
     job: &DdlJob,
     host: &JobHost,

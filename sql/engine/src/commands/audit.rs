@@ -32,8 +32,8 @@ fn is_global(scope: Option<VarScope>) -> bool {
 }
 
 impl Audit {
-    /// Returns `None` if the statement is not audited. Has no default arm, so that a new statement does not compile until
-    /// that is decided.
+    /// Returns `None` if the statement is not audited. Has no default arm, so that a new statement does not
+    /// compile until that is decided.
     pub(super) fn of(statement: &Statement, frame: &Frame) -> Option<Audit> {
         use Statement as S;
         let is_change = match statement {
@@ -124,15 +124,15 @@ impl Audit {
     }
 }
 
-/// Records a change that the running statement has made, as a generated statement. The client's text need not show it,
-/// because that may use variables, parameters or conditions.
+/// Records a change that the running statement has made, as a generated statement. The client's text need not
+/// show it, because that may use variables, parameters or conditions.
 pub(super) async fn record_effect(frame: &Frame, statement: &str) {
     let text = audited_text(statement.as_bytes(), ParseOptions::default());
     Audit::Change.add(frame, "effect", &text, None).await;
 }
 
-/// Returns the text of a statement, or its digest text if it may hold values of rows and the server has a master key. The audit
-/// log is not encrypted.
+/// Returns the text of a statement, or its digest text if it may hold values of rows and the server has a
+/// master key. The audit log is not encrypted.
 pub(super) fn without_row_values(statement: &Statement, text: &Bytes, options: ParseOptions) -> Bytes {
     let may_hold_values = match statement {
         Statement::SplitTable(_) | Statement::Bind(_) => true,
@@ -145,8 +145,8 @@ pub(super) fn without_row_values(statement: &Statement, text: &Bytes, options: P
     text.clone()
 }
 
-/// Returns a statement without its secrets. A long one also loses its comments, its repeated spaces and the middle of long
-/// literals, so that they cannot displace the rest from an event.
+/// Returns a statement without its secrets. A long one also loses its comments, its repeated spaces and the
+/// middle of long literals, so that they cannot displace the rest from an event.
 fn audited_text(text: &[u8], options: ParseOptions) -> String {
     let text = secrets::redact(text, options);
     if text.len() <= STATEMENT_BYTES_MAX {

@@ -1,7 +1,8 @@
-//! CREATE DATABASE … CLONE and CREATE TABLE … CLONE: the privileges on what is copied. `rutile_backup::clone` does the rest.
+//! CREATE DATABASE … CLONE and CREATE TABLE … CLONE: the privileges on what is copied. `rutile_backup::clone`
+//! does the rest.
 //!
-//! An account may clone what it could dump and load: it must be able to read every object, and to create its copy with the
-//! same definer.
+//! An account may clone what it could dump and load: it must be able to read every object, and to create its
+//! copy with the same definer.
 
 use std::sync::Arc;
 use std::time::Duration;

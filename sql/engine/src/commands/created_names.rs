@@ -1,8 +1,8 @@
 //! Refuses scripts that define two objects whose names differ only in letter case.
 //!
-//! With `lower_case_table_names = 2` such names denote one object, and two on a case-sensitive MySQL server. The
-//! `DROP TABLE IF EXISTS users` of its dump would silently remove the table `Users` that the dump has just loaded, and
-//! `CREATE … IF NOT EXISTS` would merge the two.
+//! With `lower_case_table_names = 2` such names denote one object, and two on a case-sensitive MySQL server.
+//! The `DROP TABLE IF EXISTS users` of its dump would silently remove the table `Users` that the dump has
+//! just loaded, and `CREATE … IF NOT EXISTS` would merge the two.
 
 use std::collections::HashSet;
 
@@ -23,7 +23,8 @@ impl CreatedNames {
     ///
     /// # Errors
     ///
-    /// Returns `NamesDifferInCase` if it refers to an object that the session has created in another letter case.
+    /// Returns `NamesDifferInCase` if it refers to an object that the session has created in another letter
+    /// case.
     pub(super) fn check(
         &mut self,
         statement: &Statement,

@@ -13,7 +13,8 @@ use super::{Caller, OkInfo, QueryResult, table_locks};
 use crate::runner::{StatementRequest, authorize, planning};
 use crate::transaction::OpenTransaction;
 
-/// Maximum number of catalog changes with which one statement refreshes views. The next statement does the rest.
+/// Maximum number of catalog changes with which one statement refreshes views. The next statement does the
+/// rest.
 const REFRESH_ROUNDS_MAX: usize = 64;
 
 /// Fails if the session is read-only and therefore cannot run DDL.

@@ -24,7 +24,8 @@ use crate::transaction::no_savepoint;
 /// The kind of a statement, which decides how it is authorized and run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Class {
-    /// The statement has a plan, which lists the privileges that it needs. Those of all others are in [`privileges`].
+    /// The statement has a plan, which lists the privileges that it needs. Those of all others are in
+    /// [`privileges`].
     Plan,
     /// It changes definitions.
     Definition,
@@ -316,8 +317,8 @@ async fn show(
     if let Statement::Show(show) = statement
         && matches!(show.target, ast::ShowTarget::Jobs | ast::ShowTarget::DdlJobs { .. })
     {
-        // The job records can be newer than this server's catalog. A client that has seen a job end expects its
-        // next statement to find the job's index or table.
+        // The job records can be newer than this server's catalog. A client that has seen a job end expects
+        // its next statement to find the job's index or table.
         caller.frame.instance().catalog.refresh().await?;
     }
     if let Some(condition) = result.condition(statement) {

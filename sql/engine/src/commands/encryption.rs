@@ -1,6 +1,7 @@
 //! Statements that concern encryption at rest, which is a property of the cluster and not of a table.
 //!
-//! Whether a store encrypts is taken from PD's record of it, so that only a rotation needs all stores to be up.
+//! Whether a store encrypts is taken from PD's record of it, so that only a rotation needs all stores to be
+//! up.
 
 use std::collections::BTreeSet;
 
@@ -67,7 +68,8 @@ pub(super) async fn warn_of_plain_backup(backup: &Backup, ctx: &StatementContext
     Ok(())
 }
 
-/// Runs `ALTER INSTANCE ROTATE INNODB MASTER KEY`. It is not logged, because a replica has keys of its own, if any.
+/// Runs `ALTER INSTANCE ROTATE INNODB MASTER KEY`. It is not logged, because a replica has keys of its own,
+/// if any.
 pub(super) async fn rotate_master_key(ctx: &StatementContext) -> Result<()> {
     if ctx.client.is_on_tikv() {
         return Err(Error::not_supported("ALTER INSTANCE ROTATE INNODB MASTER KEY on TiKV"));

@@ -1,5 +1,5 @@
-//! EXPLAIN FOR CONNECTION of a connection on another SQL server. A plan cannot be sent, so that server checks the
-//! privileges and formats the result.
+//! EXPLAIN FOR CONNECTION of a connection on another SQL server. A plan cannot be sent, so that server checks
+//! the privileges and formats the result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -79,8 +79,8 @@ pub(super) fn global_assignment(
     Ok(Assignment { variable: lookup(name)?, value, is_deferred })
 }
 
-/// Checks the further privileges for a variable that disconnects clients or gives roles, whether SET or RESET PERSIST
-/// changes it.
+/// Checks the further privileges for a variable that disconnects clients or gives roles, whether SET or RESET
+/// PERSIST changes it.
 fn authorize_effect(caller: &Caller<'_>, assignment: &Assignment) -> Result<()> {
     let access = caller.frame.identity.security_context();
     match assignment.variable.name {

@@ -17,8 +17,8 @@ pub(crate) async fn wall_ms_of(caller: &mut Caller<'_>, expr: &Expr, ctx: &State
     past::wall_ms(&datum)
 }
 
-/// Opens the past for `AS OF TIMESTAMP`, given a datetime in the session's time zone. Fails if that is in the future or
-/// outside the history retention.
+/// Opens the past for `AS OF TIMESTAMP`, given a datetime in the session's time zone. Fails if that is in the
+/// future or outside the history retention.
 pub(crate) async fn open(caller: &mut Caller<'_>, expr: &Expr, ctx: &StatementContext) -> Result<History> {
     let wall_ms = wall_ms_of(caller, expr, ctx).await?;
     let ts = timestamp_at(&caller.frame.client, wall_ms).await?;

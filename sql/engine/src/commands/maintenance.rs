@@ -156,8 +156,8 @@ pub(crate) async fn checksums(
     Ok(caller.output_to_result(ShowResult::new(columns, rows).output()?, Arc::clone(ctx)))
 }
 
-/// Gives a statement that checks indexes the character sets and collations in which a table's expressions are bound. Its
-/// queries repeat those expressions. Other statements keep the session's.
+/// Gives a statement that checks indexes the character sets and collations in which a table's expressions are
+/// bound. Its queries repeat those expressions. Other statements keep the session's.
 pub(crate) fn prepare_check(statement: &Statement, ctx: &mut Arc<StatementContext>) {
     let is_check = match statement {
         Statement::Admin(admin) => matches!(admin, Admin::Check { .. }),
@@ -199,8 +199,8 @@ async fn check(
 
 /// Compares every index, or just `only`, with the table's rows in one snapshot. Returns the name of each
 /// inconsistent index with a description of the mismatch. For an ordered index, the stores compute both
-/// sides. The entries of any other index are compared with those that the rows produce. An index that is dropped
-/// meanwhile is left out.
+/// sides. The entries of any other index are compared with those that the rows produce. An index that is
+/// dropped meanwhile is left out.
 pub(crate) async fn check_indexes(
     db: &str,
     table: &TableInfo,

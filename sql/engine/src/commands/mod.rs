@@ -1,5 +1,5 @@
-//! The statements that have no plan, and the one function (`dispatch::execute`) through which every statement of a client,
-//! a stored program or an event runs.
+//! The statements that have no plan, and the one function (`dispatch::execute`) through which every statement
+//! of a client, a stored program or an event runs.
 
 mod accounts;
 pub(crate) mod admin;

@@ -1,4 +1,5 @@
-//! The privileges that each command needs on the objects that it names. A plan lists its own (`runner::authorize`).
+//! The privileges that each command needs on the objects that it names. A plan lists its own
+//! (`runner::authorize`).
 
 use crate::job_list::{SHOW_DDL_JOBS, SHOW_REPLICATION, SHOW_TASKS};
 use crate::runner::Frame;
@@ -317,7 +318,8 @@ impl PrivilegeChecker<'_> {
             | Statement::LoadData(_)
             | Statement::Do(_)
             | Statement::Explain(_) => Err(Error::internal("statement must be authorized by its plan")),
-            // Checked as they run, by the variable, connection, statement, table or accounts that they resolve to.
+            // Checked as they run, by the variable, connection, statement, table or accounts that they
+            // resolve to.
             Statement::Set(_)
             | Statement::SetTransaction(_)
             | Statement::Use(_)
@@ -352,8 +354,8 @@ impl PrivilegeChecker<'_> {
         }
     }
 
-    /// FLASHBACK needs the privileges to drop and create the object, and to read and insert all its rows. What the
-    /// object's programs and foreign keys need is checked once they are known.
+    /// FLASHBACK needs the privileges to drop and create the object, and to read and insert all its rows.
+    /// What the object's programs and foreign keys need is checked once they are known.
     fn recycle_bin(&self, statement: &RecycleBin) -> Result<()> {
         use Privileges as P;
         let (object, required, to) = match statement {
@@ -390,8 +392,9 @@ impl PrivilegeChecker<'_> {
         }
     }
 
-    /// BACKUP, RESTORE and EXPORT read or create any table they name, and access the server's files and buckets. They need a
-    /// global privilege that is not restricted on the databases which they read or write.
+    /// BACKUP, RESTORE and EXPORT read or create any table they name, and access the server's files and
+    /// buckets. They need a global privilege that is not restricted on the databases which they read or
+    /// write.
     fn backup(&self, backup: &Backup) -> Result<()> {
         let (role, data, renamed): (&[Global], _, _) = match &backup.action {
             BackupAction::Restore { renamed, .. } => (&[Global::SUPER], Privileges::CREATE, renamed.as_ref()),
@@ -536,7 +539,8 @@ impl PrivilegeChecker<'_> {
             ShowTarget::Columns { table, .. } | ShowTarget::Index { table, .. } => {
                 self.check_show_table(table)
             }
-            // The boundaries of regions are values of the indexed columns, so a grant on other columns is not enough.
+            // The boundaries of regions are values of the indexed columns, so a grant on other columns is not
+            // enough.
             ShowTarget::Regions(scope) => {
                 let database = self.database_of(&scope.table)?;
                 let name = &scope.table.name;

@@ -300,8 +300,8 @@ pub(crate) async fn set_transaction(
     Ok(())
 }
 
-/// Checks the value of a variable that names a stopword table. An index reveals the table's words, so the account
-/// must be allowed to read them.
+/// Checks the value of a variable that names a stopword table. An index reveals the table's words, so the
+/// account must be allowed to read them.
 fn check_stopword_table(variable: &str, value: Option<&Datum>, ctx: &StatementContext) -> Result<()> {
     let variable = stopwords::VARIABLES.into_iter().find(|known| known.eq_ignore_ascii_case(variable));
     let Some(variable) = variable else { return Ok(()) };

@@ -101,8 +101,8 @@ fn encode(target: &Target<'_>, values: Vec<(Datum, FieldType)>, session: &EvalCo
     Ok(point)
 }
 
-/// Returns the points that divide the keys from `lower` to `upper` into `count` equal parts, or into fewer if there are
-/// not that many keys. The eight bytes after the common prefix are taken as a number.
+/// Returns the points that divide the keys from `lower` to `upper` into `count` equal parts, or into fewer if
+/// there are not that many keys. The eight bytes after the common prefix are taken as a number.
 fn evenly_between(lower: &[u8], upper: &[u8], count: u64) -> Result<Points> {
     if !(1..=REGIONS_MAX as u64).contains(&count) {
         return Err(invalid(format!("the number of regions must be between 1 and {REGIONS_MAX}")));

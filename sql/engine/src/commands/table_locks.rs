@@ -24,8 +24,9 @@ use rutile_schema::model::implied_locks::RowChanges;
 use rutile_schema::model::lock::{LockKey, LockMode, LockRequest};
 use rutile_schema::model::{InfoSchema, TableInfo, TableKind};
 
-/// Takes the metadata locks of a statement that has no plan. Returns its context, which holds them and has the schema
-/// from after the wait, and the fence that keeps the statement from changing the catalog once they are lost.
+/// Takes the metadata locks of a statement that has no plan. Returns its context, which holds them and has
+/// the schema from after the wait, and the fence that keeps the statement from changing the catalog once they
+/// are lost.
 pub(crate) async fn lock_for(
     caller: &Caller<'_>,
     statement: &Statement,
@@ -272,7 +273,8 @@ fn new_names(statement: &Statement) -> Vec<&ObjectName> {
     }
 }
 
-/// Checks that the tables whose missing parent a rename supplies are locked for writing. Writes to the parent will reach them.
+/// Checks that the tables whose missing parent a rename supplies are locked for writing. Writes to the parent
+/// will reach them.
 fn check_orphans_locked(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -> Result<()> {
     let case = ctx.schema.name_case();
     for name in new_names(statement) {
@@ -295,8 +297,8 @@ fn check_orphans_locked(locks: &LockOwner, statement: &Statement, ctx: &Statemen
     Ok(())
 }
 
-/// Releases the locks of LOCK TABLES on names that no table has any longer. The last base table ends LOCK TABLES
-/// mode.
+/// Releases the locks of LOCK TABLES on names that no table has any longer. The last base table ends LOCK
+/// TABLES mode.
 pub(crate) fn unlock_unused_names(caller: &mut Caller<'_>) {
     let schema = caller.frame.instance().catalog.snapshot();
     caller.txn.locked_tables.take_if(|locked| {
@@ -409,7 +411,8 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
     Ok(())
 }
 
-/// Returns the locks of `FLUSH TABLES … WITH READ LOCK`, which also excludes the backup lock and a second such statement.
+/// Returns the locks of `FLUSH TABLES … WITH READ LOCK`, which also excludes the backup lock and a second
+/// such statement.
 fn flush_locks(case: NameCase, named: &[(&str, &str, TableLockType)]) -> Vec<Batch> {
     let tables = named
         .iter()
@@ -419,9 +422,9 @@ fn flush_locks(case: NameCase, named: &[(&str, &str, TableLockType)]) -> Vec<Bat
     vec![Batch::new(requests)]
 }
 
-/// Returns the locks of LOCK TABLES in MySQL's order: the named tables by name, then those that statements on them may
-/// reach. A table with `READ LOCAL` is opened like that of a query, and locked last. `named` has each table with its
-/// database.
+/// Returns the locks of LOCK TABLES in MySQL's order: the named tables by name, then those that statements on
+/// them may reach. A table with `READ LOCAL` is opened like that of a query, and locked last. `named` has
+/// each table with its database.
 fn table_locks(
     named: &[(&str, &str, TableLockType)],
     schema: &InfoSchema,

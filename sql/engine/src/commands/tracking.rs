@@ -1,6 +1,6 @@
 //! Session state tracking: reports the transaction state and other session changes to the client in OK
-//! packets. MySQL Router uses them to restore a session on another connection, so no change may go unreported: changes
-//! accumulate, across errors and stored programs, until a response can carry them.
+//! packets. MySQL Router uses them to restore a session on another connection, so no change may go
+//! unreported: changes accumulate, across errors and stored programs, until a response can carry them.
 //!
 //! No GTIDs are reported, because the binary log assigns them after the commit has returned.
 

@@ -1,10 +1,11 @@
 //! The event scheduler.
 //!
 //! Every SQL server has a timer for each enabled event. When a run is due, `event_scheduler` is ON and
-//! `super_read_only` is OFF, the servers try to claim it (see [`event_runs`]), and the one that succeeds starts it in
-//! a session of its own. A run is not repeated if its server fails. Of the runs that were missed, only the last can
-//! still start. A server with `skip-grant-tables` claims no runs, because they would have all privileges there.
-//! Nor does a server claim a run while the definer has used up its [share](crate::instance::account_share) there.
+//! `super_read_only` is OFF, the servers try to claim it (see [`event_runs`]), and the one that succeeds
+//! starts it in a session of its own. A run is not repeated if its server fails. Of the runs that were
+//! missed, only the last can still start. A server with `skip-grant-tables` claims no runs, because they
+//! would have all privileges there. Nor does a server claim a run while the definer has used up its
+//! [share](crate::instance::account_share) there.
 
 mod schedule;
 
@@ -45,7 +46,8 @@ const DELAY_S_MAX: i64 = 300;
 /// Time for which the other servers leave the expiration of an event to the server that claimed its last run.
 const EXPIRATION_DELAY_S: i64 = 60;
 
-/// Keeps a timer running for each enabled event, until the task is aborted. Runs are spawned on `connections`.
+/// Keeps a timer running for each enabled event, until the task is aborted. Runs are spawned on
+/// `connections`.
 pub fn run(instance: Arc<Instance>, connections: TaskTracker) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut timers: BTreeMap<ProgramKey, (Arc<StoredProgram>, DropGuard)> = BTreeMap::new();
@@ -101,7 +103,8 @@ struct Timer {
 }
 
 impl Timer {
-    /// Runs until the event expires or `stop` is cancelled. A claim in progress is abandoned only at shutdown.
+    /// Runs until the event expires or `stop` is cancelled. A claim in progress is abandoned only at
+    /// shutdown.
     async fn run(self, stop: CancellationToken) {
         while !stop.is_cancelled() {
             let now_s = now_ms() / 1000;

@@ -7,8 +7,8 @@ use rutile_types::time::zone::UNIX_SECONDS_MAX;
 
 /// Returns the last scheduled time that is not after `now_s` and the first one that is, in Unix seconds.
 ///
-/// Intervals are added to the local time of STARTS, so an event keeps its time of day when the offset of `zone`
-/// changes, and its day of the month after a shorter month.
+/// Intervals are added to the local time of STARTS, so an event keeps its time of day when the offset of
+/// `zone` changes, and its day of the month after a shorter month.
 pub(super) fn runs_around(schedule: &Schedule, zone: &TimeZone, now_s: i64) -> (Option<i64>, Option<i64>) {
     let (months, seconds, starts_s, ends_s) = match *schedule {
         Schedule::At { time_s } if time_s <= now_s => return (Some(time_s), None),

@@ -1,9 +1,9 @@
-//! Admission control: under overload, new transactions wait in order instead of slowing down the running ones. Like
-//! CockroachDB's, it adapts the number of slots to the delay in the runtime's scheduler.
+//! Admission control: under overload, new transactions wait in order instead of slowing down the running
+//! ones. Like CockroachDB's, it adapts the number of slots to the delay in the runtime's scheduler.
 //!
-//! Transactions that are idle or wait for locks leave the runtime idle, so the limit soon grows past them. Whatever the load
-//! and the memory pressure, waiters keep being admitted, so the queue is never part of a lasting deadlock. It never rejects:
-//! `max_connections` bounds its length.
+//! Transactions that are idle or wait for locks leave the runtime idle, so the limit soon grows past them.
+//! Whatever the load and the memory pressure, waiters keep being admitted, so the queue is never part of a
+//! lasting deadlock. It never rejects: `max_connections` bounds its length.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +29,8 @@ const COST: Duration = Duration::from_millis(1);
 /// The queue of a SQL server. It is first in, first out within a group, and serves the groups by weight.
 pub struct AdmissionQueue {
     limit_min: usize,
-    /// Returns the memory pressure. From [`Pressure::Queue`] on, a waiter mostly has to replace a transaction that ends.
+    /// Returns the memory pressure. From [`Pressure::Queue`] on, a waiter mostly has to replace a transaction
+    /// that ends.
     pressure: fn() -> Pressure,
     state: Mutex<State>,
     /// Whether `State::waiters` has entries.
@@ -42,7 +43,8 @@ struct State {
     /// Number of permits.
     active: usize,
     limit: usize,
-    /// The next increase of the limit. It doubles while the runtime stays idle, so that one lucky sample changes little.
+    /// The next increase of the limit. It doubles while the runtime stays idle, so that one lucky sample
+    /// changes little.
     step: usize,
     /// Number of ticks since a waiter was admitted.
     stalled_ticks: u32,

@@ -7,8 +7,8 @@ use rutile_monitor::audit::{Event, TICK_INTERVAL};
 use super::Instance;
 
 impl Instance {
-    /// Records an event. Its rate limit is that of the account which the client matches, because a client can choose any
-    /// number of user names. The event is recorded even if the future is dropped.
+    /// Records an event. Its rate limit is that of the account which the client matches, because a client can
+    /// choose any number of user names. The event is recorded even if the future is dropped.
     pub fn add_audit_event(&self, event: &Event<'_>) -> impl Future<Output = ()> + Send + use<> {
         let schema = self.catalog.snapshot();
         let account = schema.accounts().find(event.user, event.host);

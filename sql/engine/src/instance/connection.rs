@@ -65,14 +65,15 @@ pub struct ConnectionHandle {
     pub killed: Arc<AtomicBool>,
     /// Execution stage of the running statement, shown in the process list.
     pub stage: Arc<ExecutionStage>,
-    /// The scheduling state of the running statement. One that is stopped becomes urgent, so that it ends at once.
+    /// The scheduling state of the running statement. One that is stopped becomes urgent, so that it ends at
+    /// once.
     pub cpu: Arc<cpu::Task>,
     /// The session's status counters and events. Other connections lock them only to read them.
     pub status: Arc<Mutex<SessionStatus>>,
     /// Name and level of the protocol compression algorithm, if the connection uses one.
     pub compression: OnceLock<(&'static str, u8)>,
-    /// The session had the SYSTEM_USER privilege at login or at its last SET ROLE. Only accounts that have it too
-    /// may kill the connection.
+    /// The session had the SYSTEM_USER privilege at login or at its last SET ROLE. Only accounts that have it
+    /// too may kill the connection.
     pub(crate) is_system_session: AtomicBool,
     /// The session had the CONNECTION_ADMIN or SUPER privilege at login or at its last SET ROLE.
     pub(crate) is_admin_session: AtomicBool,
@@ -407,7 +408,8 @@ impl ConnectionHandle {
     }
 }
 
-/// Returns the state of a statement that has entered no stage, given its numbers of changed and of examined rows.
+/// Returns the state of a statement that has entered no stage, given its numbers of changed and of examined
+/// rows.
 fn state_text(progress: TxnProgress, (changed, examined): (u64, u64)) -> Cow<'static, str> {
     let TxnProgress { phase, keys_written, keys_done, .. } = progress;
     match phase {

@@ -4,8 +4,9 @@
 //! | 0 | server number: 11 bits | counter: 20 bits |
 //! ```
 //!
-//! An id fits the four bytes of the handshake, also for clients that read them as a signed integer. The counter wraps
-//! around and skips the ids in use, so a server needs nothing from the cluster to accept a connection.
+//! An id fits the four bytes of the handshake, also for clients that read them as a signed integer. The
+//! counter wraps around and skips the ids in use, so a server needs nothing from the cluster to accept a
+//! connection.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

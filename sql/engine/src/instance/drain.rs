@@ -6,10 +6,11 @@
 //! | `Handover` | Refused | Closed when a pool validates them | [`HANDOVER`] |
 //! | `Closing` | Refused | Closed | `graceful-shutdown` |
 //!
-//! Transactions and statements are interrupted only after the last phase. Each phase ends early if no client needs it.
+//! Transactions and statements are interrupted only after the last phase. Each phase ends early if no client
+//! needs it.
 //!
-//! The handover exists because a pool uses a connection just after validating it. Every successful validation precedes
-//! the handover, so the client has that long to start its transaction.
+//! The handover exists because a pool uses a connection just after validating it. Every successful validation
+//! precedes the handover, so the client has that long to start its transaction.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
@@ -62,7 +63,8 @@ impl Drain {
         *self.checked_at.lock() = Some(Instant::now());
     }
 
-    /// Returns whether a load balancer watches `/ready`, and so may send new connections until it notices the drain.
+    /// Returns whether a load balancer watches `/ready`, and so may send new connections until it notices the
+    /// drain.
     pub fn is_watched(&self) -> bool {
         self.checked_at.lock().is_some_and(|time| time.elapsed() < CHECK_INTERVAL_MAX)
     }

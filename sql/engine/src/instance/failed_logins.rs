@@ -1,8 +1,10 @@
-//! Blocks an account after `FAILED_LOGIN_ATTEMPTS` consecutive failed logins, on whichever servers they happen.
+//! Blocks an account after `FAILED_LOGIN_ATTEMPTS` consecutive failed logins, on whichever servers they
+//! happen.
 //!
-//! Each server remembers the cluster timestamps of its own attempts. After a failure, it asks the other servers for
-//! theirs and counts the failures since the last success. It records its failure before it asks, so of two concurrent
-//! failures at least one sees both. Only the block itself is written, as part of the account.
+//! Each server remembers the cluster timestamps of its own attempts. After a failure, it asks the other
+//! servers for theirs and counts the failures since the last success. It records its failure before it asks,
+//! so of two concurrent failures at least one sees both. Only the block itself is written, as part of the
+//! account.
 //!
 //! The attempts of a server that has restarted or is unreachable are not counted.
 
@@ -28,8 +30,8 @@ pub struct FailedLogins {
     attempts: DashMap<AccountName, Attempts>,
 }
 
-/// Identifies the period in which attempts count together. The time of the last password change tells apart accounts
-/// that have had the same name.
+/// Identifies the period in which attempts count together. The time of the last password change tells apart
+/// accounts that have had the same name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Epoch {
     login_epoch: u64,

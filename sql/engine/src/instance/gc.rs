@@ -1,5 +1,6 @@
 //! MVCC garbage collection worker of a SQL server (TiDB's `gc_worker`). Old versions are retained for
-//! `rutile_history_retention`, and longer while a transaction or statement on any SQL server still reads them.
+//! `rutile_history_retention`, and longer while a transaction or statement on any SQL server still reads
+//! them.
 //!
 //! Every server periodically reports its oldest read timestamp to PD as a service safe point. The service
 //! safe point has a TTL, so it expires if the server dies. One server is assigned garbage collection
@@ -9,12 +10,12 @@
 //! 2. Resolves the locks of transactions that started before it.
 //! 3. Advances the GC safe point.
 //!
-//! The stores then remove the versions that can no longer be read, and that server trims the recycle bin. It deletes
-//! the data of the tables that have left the bin, and the named locks of dead servers.
+//! The stores then remove the versions that can no longer be read, and that server trims the recycle bin. It
+//! deletes the data of the tables that have left the bin, and the named locks of dead servers.
 //!
 //! There is one round per minute, or per retention if that is shorter. While a store is full there is one per
-//! tick, which first releases the hold for the next incremental backup and frees purged binary logs. Any other hold is
-//! removed only by its owner.
+//! tick, which first releases the hold for the next incremental backup and frees purged binary logs. Any
+//! other hold is removed only by its owner.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -95,7 +96,8 @@ impl GcWorker {
         let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.client.release_safe_point(&name)).await;
     }
 
-    /// Waits for the end of the tick. A longer retention must not prolong it, or the service safe point would expire.
+    /// Waits for the end of the tick. A longer retention must not prolong it, or the service safe point would
+    /// expire.
     async fn next_tick(&self) {
         let started = Instant::now();
         loop {
@@ -210,8 +212,8 @@ impl GcWorker {
         Ok(target)
     }
 
-    /// Advances the GC safe point towards `target` as far as open transactions allow. Returns the safe point if the locks
-    /// of a live transaction have lowered it.
+    /// Advances the GC safe point towards `target` as far as open transactions allow. Returns the safe point
+    /// if the locks of a live transaction have lowered it.
     async fn advance_safe_point(&self, target: Timestamp) -> Result<Option<Timestamp>> {
         let pd = self.client.pd();
         let allowed = pd.update_service_safe_point(ROUND_SERVICE, i64::MAX, target).await?.min(target);

@@ -167,8 +167,8 @@ pub(super) fn before(now: Timestamp, ms: u64) -> Timestamp {
 }
 
 impl ConnectionHandle {
-    /// Returns the age of the session's transaction or of its running statement or event, whichever is older. The dump of the
-    /// binary log does not count.
+    /// Returns the age of the session's transaction or of its running statement or event, whichever is older.
+    /// The dump of the binary log does not count.
     pub(super) fn hold_age_ms(&self) -> u64 {
         let transaction_ms = match self.snapshot_ts.load(Ordering::Relaxed) {
             0 => 0,
@@ -194,7 +194,8 @@ impl ConnectionHandle {
             Some(ts) if self.is_dump.load(Ordering::Relaxed) => (HoldKind::Dump, ts),
             Some(ts) if is_idle => (HoldKind::IdleTransaction, ts),
             Some(ts) => (HoldKind::Transaction, ts),
-            // The session does not know its statement's snapshots, so this assumes that one is as old as the statement.
+            // The session does not know its statement's snapshots, so this assumes that one is as old as the
+            // statement.
             None if matches!(command, "Query" | "Execute") && elapsed_ms >= AGE_MS_MIN => {
                 (HoldKind::Statement, before(now, elapsed_ms).max(oldest))
             }
@@ -250,8 +251,8 @@ pub(super) fn yielding_holds(holds: &[ServiceHold], target: Timestamp) -> Vec<&S
     yielding
 }
 
-/// Returns the timestamp up to which purged data may be destroyed. The other holders read no dropped table, or check
-/// that it is intact.
+/// Returns the timestamp up to which purged data may be destroyed. The other holders read no dropped table,
+/// or check that it is intact.
 pub(super) fn purge_limit(holds: &[ServiceHold]) -> Timestamp {
     use HoldKind::{Backup, Binlog, ContinuousBackup, Export, Other};
     let reads_dropped = |hold: &&ServiceHold| {

@@ -44,7 +44,8 @@ pub struct GcReport {
 }
 
 impl GcReport {
-    /// Asks PD, the stores and all SQL servers. A server that does not answer appears as its service safe point.
+    /// Asks PD, the stores and all SQL servers. A server that does not answer appears as its service safe
+    /// point.
     ///
     /// # Errors
     ///
@@ -148,8 +149,8 @@ impl GcReport {
     }
 }
 
-/// Reports the state of garbage collection and the age of the last backup while the former is assigned to this server,
-/// until the future is dropped.
+/// Reports the state of garbage collection and the age of the last backup while the former is assigned to
+/// this server, until the future is dropped.
 pub fn report_health(instance: Arc<Instance>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let latest: Arc<Mutex<Vec<Finding>>> = Arc::default();

@@ -1,7 +1,8 @@
 //! A server's global variables, and their effects on it.
 //!
-//! The cluster's values are part of the catalog. A server applies them, with their effects, before the snapshot
-//! that contains them becomes current. They therefore hold on every server that has loaded the schema version.
+//! The cluster's values are part of the catalog. A server applies them, with their effects, before the
+//! snapshot that contains them becomes current. They therefore hold on every server that has loaded the
+//! schema version.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -91,8 +92,8 @@ impl Instance {
         });
     }
 
-    /// Makes the changes to the stored variables that await the start of a server: the values of SET PERSIST_ONLY,
-    /// a configured `partial_revokes`, and a missing time zone.
+    /// Makes the changes to the stored variables that await the start of a server: the values of SET
+    /// PERSIST_ONLY, a configured `partial_revokes`, and a missing time zone.
     ///
     /// # Errors
     ///
@@ -122,8 +123,8 @@ impl Instance {
         })
     }
 
-    /// Returns whether the configuration turns on `partial_revokes` and no value is stored. It must then be stored, because
-    /// all servers have to agree on it.
+    /// Returns whether the configuration turns on `partial_revokes` and no value is stored. It must then be
+    /// stored, because all servers have to agree on it.
     pub(crate) fn lacks_partial_revokes(&self, stored: &StoredVariables) -> bool {
         stored.active.iter().all(|active| active.name != PARTIAL_REVOKES)
             && self.globals.layers.lock().configured.get(PARTIAL_REVOKES).is_some_and(VariableValue::is_on)

@@ -1,7 +1,7 @@
 //! This server's answers to the requests of statements that cover the cluster, including its own statements.
 //!
-//! The handlers read only local memory, so they work without a lease or a quorum. The server that runs the statement
-//! checks the privileges for a table.
+//! The handlers read only local memory, so they work without a lease or a quorum. The server that runs the
+//! statement checks the privileges for a table.
 
 use std::sync::Arc;
 

@@ -20,8 +20,8 @@ impl InputWindow {
         InputWindow { permits: Arc::new(Semaphore::new(size_kib)), command_kib_max: size_kib / 2 }
     }
 
-    /// Returns the window of the process. It is small, because the syntax tree and the plan of a statement can take
-    /// many times the size of its text.
+    /// Returns the window of the process. It is small, because the syntax tree and the plan of a statement
+    /// can take many times the size of its text.
     pub fn of_process() -> &'static InputWindow {
         static WINDOW: LazyLock<InputWindow> =
             LazyLock::new(|| InputWindow::new(memory::limit_bytes() / 256));

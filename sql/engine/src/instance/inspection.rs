@@ -13,7 +13,8 @@ const ATTRIBUTES_BYTES_MAX: usize = 4 << 10;
 const ATTRIBUTE_NAME_CHARS_MAX: usize = 32;
 const ATTRIBUTE_VALUE_CHARS_MAX: usize = 1024;
 
-/// Shortens connection attributes to the limits. As in MySQL, the attribute `_truncated` counts the bytes that are lost.
+/// Shortens connection attributes to the limits. As in MySQL, the attribute `_truncated` counts the bytes
+/// that are lost.
 fn limit_attributes(sent: &[(String, String)]) -> Vec<(String, String)> {
     let mut kept = Vec::new();
     let mut kept_bytes = 0;

@@ -1,7 +1,8 @@
-//! Priority inheritance: a long statement stops yielding the CPU when others wait for the locks of its session.
+//! Priority inheritance: a long statement stops yielding the CPU when others wait for the locks of its
+//! session.
 //!
-//! The waiters may be on any server, so the stores are asked for row lock waits. Nobody tracks the waiters for named locks
-//! and table locks, so their holders never yield.
+//! The waiters may be on any server, so the stores are asked for row lock waits. Nobody tracks the waiters
+//! for named locks and table locks, so their holders never yield.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +43,8 @@ impl Instance {
         }
     }
 
-    /// Expedites the long statements that hold other awaited locks. Returns the connections of the remaining ones that may
-    /// hold row locks, with the start timestamps of their transactions.
+    /// Expedites the long statements that hold other awaited locks. Returns the connections of the remaining
+    /// ones that may hold row locks, with the start timestamps of their transactions.
     fn long_row_lock_holders(&self) -> Vec<(Arc<ConnectionHandle>, u64)> {
         let long: Vec<Arc<ConnectionHandle>> = self
             .connections

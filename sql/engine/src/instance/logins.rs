@@ -46,7 +46,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the position of the victim among logins by age, each with its host and whether it has answered.
+    /// Returns the position of the victim among logins by age, each with its host and whether it has
+    /// answered.
     fn victim_among(logins: &[(&str, bool)]) -> Option<u64> {
         let now = Instant::now();
         let logins = logins.iter().zip(0..).map(|(&(host, has_answered), connection)| PendingLogin {

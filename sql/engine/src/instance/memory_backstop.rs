@@ -1,7 +1,9 @@
-//! Cancels the largest statement when the process nears its memory limit, like TiDB's `tidb_server_memory_limit`.
+//! Cancels the largest statement when the process nears its memory limit, like TiDB's
+//! `tidb_server_memory_limit`.
 //!
-//! Quotas count only the memory that is charged to them, while the operating system counts all of it. Statements are ranked by
-//! their charges. Small ones are never cancelled, because the memory is then held by something else.
+//! Quotas count only the memory that is charged to them, while the operating system counts all of it.
+//! Statements are ranked by their charges. Small ones are never cancelled, because the memory is then held by
+//! something else.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -101,7 +103,8 @@ mod tests {
     fn cancels_large_statements_one_at_a_time() {
         let start = Instant::now();
         let mut last = None;
-        // The millisecond, the pressure, the MiB of two statements, how many of them are cancelled, and the victim.
+        // The millisecond, the pressure, the MiB of two statements, how many of them are cancelled, and the
+        // victim.
         for (ms, pressure, sizes, cancelled, expected) in [
             (0, Pressure::Queue, [300_usize, 200], 0, None),
             (100, Pressure::Cancel, [4, 1], 0, None),

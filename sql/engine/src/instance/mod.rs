@@ -261,7 +261,8 @@ impl Instance {
         Error::TooManyConnections
     }
 
-    /// Counts a connection whose client has logged in. One beyond `max_connections` is reserved for an administrator.
+    /// Counts a connection whose client has logged in. One beyond `max_connections` is reserved for an
+    /// administrator.
     ///
     /// # Errors
     ///
@@ -278,8 +279,9 @@ impl Instance {
         Ok(())
     }
 
-    /// Registers a new connection. If the server is full, an [unfinished login](logins) makes room for it, so that clients
-    /// without an account cannot keep an administrator out. The connection adopts the caller's [`cpu::Task`], if it has one.
+    /// Registers a new connection. If the server is full, an [unfinished login](logins) makes room for it, so
+    /// that clients without an account cannot keep an administrator out. The connection adopts the caller's
+    /// [`cpu::Task`], if it has one.
     ///
     /// # Errors
     ///
@@ -357,7 +359,8 @@ impl Instance {
         self.connections.get(&id).map(|entry| Arc::clone(&entry))
     }
 
-    /// Returns the text and plan of the statement that a connection of this server runs, for EXPLAIN FOR CONNECTION.
+    /// Returns the text and plan of the statement that a connection of this server runs, for EXPLAIN FOR
+    /// CONNECTION.
     pub(crate) fn running_plan(&self, id: u64, access: &SecurityContext) -> Result<(String, Arc<Plan>)> {
         let target = self.connection(id).ok_or(Error::NoSuchThread { id })?;
         if target.user() != access.account.user {

@@ -1,4 +1,5 @@
-//! The replicas that read the binary log. A replica may connect to any server, but has only one dump at a time.
+//! The replicas that read the binary log. A replica may connect to any server, but has only one dump at a
+//! time.
 
 use rutile_cluster::peers::PeerRequest;
 use rutile_error::{Error, Result};
@@ -78,7 +79,8 @@ impl PeerRequest for EndDumps {
 }
 
 impl Instance {
-    /// Records the start of a dump, and ends earlier dumps of the same replica on the servers that can be reached.
+    /// Records the start of a dump, and ends earlier dumps of the same replica on the servers that can be
+    /// reached.
     ///
     /// # Errors
     ///

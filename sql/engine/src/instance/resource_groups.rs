@@ -1,4 +1,5 @@
-//! Resource groups on one server: the group of each connection, their usage, and the watch for runaway statements.
+//! Resource groups on one server: the group of each connection, their usage, and the watch for runaway
+//! statements.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,8 +87,9 @@ impl ConnectionHandle {
         self.group.lock().share.clone()
     }
 
-    /// Applies the group's `QUERY_LIMIT` between two instructions of a stored program. The periodic check skips a program that
-    /// has had no plan, because it may be running a command that has no limit, such as DDL or COMMIT.
+    /// Applies the group's `QUERY_LIMIT` between two instructions of a stored program. The periodic check
+    /// skips a program that has had no plan, because it may be running a command that has no limit, such as
+    /// DDL or COMMIT.
     pub(crate) fn check_program_runaway(&self) {
         let has_limit = {
             let member = self.group.lock();
@@ -238,7 +240,8 @@ impl Instance {
         usage
     }
 
-    /// Applies the `QUERY_LIMIT` of each group and the `STATEMENT_TIMEOUT` of each account, until the task is aborted.
+    /// Applies the `QUERY_LIMIT` of each group and the `STATEMENT_TIMEOUT` of each account, until the task is
+    /// aborted.
     pub async fn watch_runaways(self: Arc<Self>) {
         loop {
             tokio::time::sleep(TICK).await;
@@ -255,8 +258,8 @@ impl Instance {
     }
 }
 
-/// Acts once on a statement that has exceeded its limit, if it has a plan or is between two instructions of a stored program.
-/// The wait for admission does not count.
+/// Acts once on a statement that has exceeded its limit, if it has a plan or is between two instructions of a
+/// stored program. The wait for admission does not count.
 fn check_runaway(connection: &ConnectionHandle, is_between_instructions: bool) {
     let mut activity = connection.activity.lock();
     let is_limited = is_between_instructions || activity.plan.is_some();

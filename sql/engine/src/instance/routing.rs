@@ -1,5 +1,5 @@
-//! The SQL server's part in sending all clients to the cluster's preferred node, which a load balancer finds with the
-//! health check `/preferred`.
+//! The SQL server's part in sending all clients to the cluster's preferred node, which a load balancer finds
+//! with the health check `/preferred`.
 //!
 //! A load balancer only routes new connections. A node that loses the role while it runs therefore closes its
 //! existing connections, between their transactions and in the steps of a [drain](super::drain). It accepts
@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 
 use super::drain::{CHECK_INTERVAL_MAX, HANDOVER};
 
-/// Number and duration of the checks that tell a load balancer from a person or a script that asks a few times.
+/// Number and duration of the checks that tell a load balancer from a person or a script that asks a few
+/// times.
 const CHECKS_MIN: usize = 5;
 const CHECKS_DURATION_MIN: Duration = Duration::from_secs(3);
 /// Time without a check after which the load balancer counts as gone.
@@ -50,7 +51,8 @@ pub struct Routing {
     /// Whether a load balancer was sending its clients here at the last update.
     has_routed_clients: AtomicBool,
     started: Instant,
-    /// When the connections that are open by then begin to close, in milliseconds since `started`, or 0 for never.
+    /// When the connections that are open by then begin to close, in milliseconds since `started`, or 0 for
+    /// never.
     cutoff_ms: AtomicU64,
 }
 
@@ -72,7 +74,8 @@ impl Routing {
         self.is_preferred.get_or_init(|| Box::new(is_preferred));
     }
 
-    /// Records a request for `/preferred`, and returns the answer, or `None` if the server is not part of a node.
+    /// Records a request for `/preferred`, and returns the answer, or `None` if the server is not part of a
+    /// node.
     pub fn check(&self) -> Option<bool> {
         let is_preferred = self.is_preferred.get()?();
         let mut checks = self.checks.lock();
@@ -97,7 +100,8 @@ impl Routing {
         }
     }
 
-    /// Returns whether a connection without unfinished work should be closed instead of running its next command.
+    /// Returns whether a connection without unfinished work should be closed instead of running its next
+    /// command.
     pub fn must_move(&self, connected_at: Instant, is_validation: impl FnOnce() -> bool) -> bool {
         let cutoff_ms = self.cutoff_ms.load(Ordering::Relaxed);
         if cutoff_ms == 0 {

@@ -71,8 +71,8 @@ impl RsaKey {
         tokio::spawn(loading).await.map_err(failed)?
     }
 
-    /// Returns the key pair for a client that has asked for the public key. It falls back to one of this server,
-    /// because an administrator must be able to log in while the cluster is unavailable.
+    /// Returns the key pair for a client that has asked for the public key. It falls back to one of this
+    /// server, because an administrator must be able to log in while the cluster is unavailable.
     ///
     /// # Errors
     ///

@@ -14,7 +14,8 @@ use super::connection::ConnectionHandle;
 
 /// Minimum growth in the number of table I/O entries before those of dropped tables are removed.
 const PRUNE_ENTRIES_MIN: usize = 1024;
-/// Maximum number of pairs of user and host whose past sessions are summed separately. The others share one sum.
+/// Maximum number of pairs of user and host whose past sessions are summed separately. The others share one
+/// sum.
 const ACCOUNTS_MAX: usize = 4096;
 
 /// The counters that sessions have handed over, because they ended or ran FLUSH STATUS.

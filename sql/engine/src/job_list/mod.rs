@@ -1,5 +1,5 @@
-//! The list of the cluster's jobs, for SHOW JOBS, the console and `rutile doctor`. An account sees a job if the
-//! statement of its kind would show the job.
+//! The list of the cluster's jobs, for SHOW JOBS, the console and `rutile doctor`. An account sees a job if
+//! the statement of its kind would show the job.
 //!
 //! | Kind | Statement | Source |
 //! |---|---|---|

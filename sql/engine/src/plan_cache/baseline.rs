@@ -48,8 +48,8 @@ pub(crate) struct Baseline {
 pub(crate) enum BaselineStatus {
     /// The latest statistics are accepted.
     Accepted,
-    /// The latest statistics produced a plan that did not finish within `timeout`. The baseline has been used for
-    /// `executions` statements since.
+    /// The latest statistics produced a plan that did not finish within `timeout`. The baseline has been used
+    /// for `executions` statements since.
     Rejected { timeout: Duration, executions: u32 },
     /// Undecided. Holds the number of statements for which the old and new statistics produced the same plan.
     Pending(u32),
@@ -78,9 +78,9 @@ impl Baseline {
         self.basis = self.latest.clone();
     }
 
-    /// Records that the accepted plan took `elapsed` where the latest statistics give another plan. Returns whether
-    /// to verify that plan now. A rejected plan gets another chance when the accepted one has become slower, and
-    /// from time to time in case the comparison was unfair.
+    /// Records that the accepted plan took `elapsed` where the latest statistics give another plan. Returns
+    /// whether to verify that plan now. A rejected plan gets another chance when the accepted one has become
+    /// slower, and from time to time in case the comparison was unfair.
     pub(crate) fn begin_verification(&mut self, elapsed: Duration) -> bool {
         let is_due = match &mut self.status {
             BaselineStatus::Pending(_) => true,

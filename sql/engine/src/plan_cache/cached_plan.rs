@@ -39,9 +39,9 @@ pub struct CachedPlan {
 }
 
 impl CachedPlan {
-    /// Builds the plan to cache for the statement in `ctx`, which has `params` markers and was just planned as
-    /// `specific`. That plan itself is cached, with all literals pinned, unless a generic plan is as good. May raise
-    /// warnings, which the caller must discard. `older` are the cached plans of the same shape.
+    /// Builds the plan to cache for the statement in `ctx`, which has `params` markers and was just planned
+    /// as `specific`. That plan itself is cached, with all literals pinned, unless a generic plan is as good.
+    /// May raise warnings, which the caller must discard. `older` are the cached plans of the same shape.
     pub(super) fn build(
         specific: &Arc<Plan>,
         shape: &Shape,
@@ -131,8 +131,8 @@ impl CachedPlan {
             && self.dependencies.hold(&self.plan, conditions)
     }
 
-    /// Returns the plan to execute and adds the values of its slots to the context's parameters. Returns `None` and
-    /// leaves the context unchanged if the plan does not apply.
+    /// Returns the plan to execute and adds the values of its slots to the context's parameters. Returns
+    /// `None` and leaves the context unchanged if the plan does not apply.
     pub(super) fn instantiate(
         &self,
         shape: &Shape,
@@ -187,8 +187,8 @@ impl CachedPlan {
     }
 }
 
-/// Binds `statement` to find its slots, and returns that recording. Also returns the generic plan and its recording, if
-/// it is as good as the `specific` plan.
+/// Binds `statement` to find its slots, and returns that recording. Also returns the generic plan and its
+/// recording, if it is as good as the `specific` plan.
 fn plan_generic(
     statement: &GenericStatement<'_>,
     specific: &Plan,
@@ -219,7 +219,8 @@ pub(crate) fn is_reusable(ctx: &StatementContext) -> bool {
         && !ctx.lacks_statistics()
 }
 
-/// Binds the rules of the tables that a plan may modify, unless they depend on the execution. May raise warnings.
+/// Binds the rules of the tables that a plan may modify, unless they depend on the execution. May raise
+/// warnings.
 pub(super) fn reusable_rules(
     plan: &Plan,
     dependencies: &Dependencies,
@@ -231,16 +232,16 @@ pub(super) fn reusable_rules(
     rules.filter(|_| plan.properties.writes && is_reusable(ctx) && ctx.eval.warnings.count() == warnings)
 }
 
-/// Returns whether the row estimates for the parameters in `ctx` are similar to those of the plan. If an analysis is
-/// missing, the plan is kept: the runner loads the analysis and asks again.
+/// Returns whether the row estimates for the parameters in `ctx` are similar to those of the plan. If an
+/// analysis is missing, the plan is kept: the runner loads the analysis and asks again.
 pub(super) fn estimates_hold(plan: &Plan, ctx: &StatementContext) -> bool {
     plan.estimates.iter().all(|estimate| {
         estimate.holds(&ctx.table_statistics(&estimate.table), &ctx.eval) || ctx.lacks_statistics()
     })
 }
 
-/// Returns whether a generic plan does the same work as the plan for the values that it was built with. It does not
-/// if an optimization needs the value of a literal.
+/// Returns whether a generic plan does the same work as the plan for the values that it was built with. It
+/// does not if an optimization needs the value of a literal.
 fn is_equivalent(generic: &Plan, specific: &Plan) -> bool {
     let columns = |plan: &Plan| format!("{:?}", plan.schema().columns);
     generic.properties == specific.properties

@@ -1,7 +1,7 @@
 //! The plan cache, which all sessions of a server share, and plan baselines.
 //!
-//! The cache has one [`Entry`] for each database and statement [`Shape`], and each entry has a few plans. A plan
-//! is used for an execution if all of these hold:
+//! The cache has one [`Entry`] for each database and statement [`Shape`], and each entry has a few plans. A
+//! plan is used for an execution if all of these hold:
 //!
 //! | Check | Where |
 //! |---|---|
@@ -10,8 +10,9 @@
 //! | The row estimates for these values are similar | `plan::estimate` |
 //!
 //! Plans are validated on use, so a change affects only the plans that depend on it. A plan is not cached if
-//! planning read any other value of the execution (`EvalState::mark_execution_dependent`) or raised a warning, or if it
-//! reads a table `AS OF TIMESTAMP`. Privileges are checked for each execution, as for any plan.
+//! planning read any other value of the execution (`EvalState::mark_execution_dependent`) or raised a
+//! warning, or if it reads a table `AS OF TIMESTAMP`. Privileges are checked for each execution, as for any
+//! plan.
 
 pub mod baseline;
 pub mod cached_plan;
@@ -47,8 +48,8 @@ const SHARDS: usize = 8;
 const ENTRY_BYTES_MAX: usize = 6 << 20;
 /// Maximum number of plans of one entry.
 const PLANS_MAX: usize = 16;
-/// The credit that an attempt to cache a plan costs. Each miss earns 1, and the first hit of a plan earns half of
-/// this. That bounds the overhead for statements whose plans cannot be reused.
+/// The credit that an attempt to cache a plan costs. Each miss earns 1, and the first hit of a plan earns
+/// half of this. That bounds the overhead for statements whose plans cannot be reused.
 const BUILD_COST: u32 = 64;
 const CREDIT_MAX: u32 = BUILD_COST * PLANS_MAX as u32;
 
@@ -71,7 +72,8 @@ pub struct PlanCache {
     retired: RetiredDefinitions,
 }
 
-/// Tells a cache of plans when to start over. Its stale plans keep dropped definitions alive, which no limit counts.
+/// Tells a cache of plans when to start over. Its stale plans keep dropped definitions alive, which no limit
+/// counts.
 #[derive(Default)]
 pub(crate) struct RetiredDefinitions {
     /// [`InfoSchema::retired_bytes`] when the cache was last emptied.
@@ -79,7 +81,8 @@ pub(crate) struct RetiredDefinitions {
 }
 
 impl RetiredDefinitions {
-    /// Returns whether more than `bytes_max` of definitions have been dropped or replaced since this last returned true.
+    /// Returns whether more than `bytes_max` of definitions have been dropped or replaced since this last
+    /// returned true.
     pub(crate) fn exceed(&self, bytes_max: usize, current: &InfoSchema) -> bool {
         let bytes = current.retired_bytes();
         let exceeds = bytes.abs_diff(self.cleared_at_bytes.load(Ordering::Relaxed)) > bytes_max;
@@ -222,8 +225,8 @@ impl Entry {
 }
 
 impl CachedStatement {
-    /// Returns the cached plan that applies to the execution in `ctx`, and the plan to execute. Adds the values of
-    /// its slots to the context's parameters.
+    /// Returns the cached plan that applies to the execution in `ctx`, and the plan to execute. Adds the
+    /// values of its slots to the context's parameters.
     pub fn find(
         &self,
         settings: &Arc<SessionSettings>,
@@ -266,8 +269,8 @@ impl PlanCache {
         CachedStatement { shape, entry }
     }
 
-    /// Creates the entry of a text statement that was just parsed. Plans are added from its next execution on, so
-    /// a statement that is never repeated is planned only once.
+    /// Creates the entry of a text statement that was just parsed. Plans are added from its next execution
+    /// on, so a statement that is never repeated is planned only once.
     pub fn add_text(
         &self,
         shape: &Shape,
@@ -302,8 +305,8 @@ impl PlanCache {
         }
     }
 
-    /// Plans a statement after a miss, and caches the plan if possible. `build` plans it with its own values, and
-    /// returns whether that plan may be cached. Returns the added plan, if any, and the plan to execute.
+    /// Plans a statement after a miss, and caches the plan if possible. `build` plans it with its own values,
+    /// and returns whether that plan may be cached. Returns the added plan, if any, and the plan to execute.
     ///
     /// # Errors
     ///

@@ -1,5 +1,6 @@
-//! The plans of one statement of a stored program. Its text does not identify it, because the names of variables and
-//! columns look alike, so the program holds the plans. They are valid under the same conditions as any cached plan.
+//! The plans of one statement of a stored program. Its text does not identify it, because the names of
+//! variables and columns look alike, so the program holds the plans. They are valid under the same conditions
+//! as any cached plan.
 
 use std::sync::Arc;
 
@@ -23,7 +24,8 @@ const PLANS_MAX: usize = 4;
 const CACHE_BYTES_MIN: usize = 1 << 20;
 const CACHE_BYTES_MAX: usize = 64 << 20;
 
-/// Returns how much the programs of a session may keep in `memory`. They only save work, so they take a fraction of what is spare.
+/// Returns how much the programs of a session may keep in `memory`. They only save work, so they take a
+/// fraction of what is spare.
 pub(crate) fn cache_bytes_max(memory: &MemoryTracker) -> usize {
     (memory.spare_bytes() / 8).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX)
 }

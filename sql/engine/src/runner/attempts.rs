@@ -1,4 +1,5 @@
-//! The attempts of one statement. Each is prepared and then executed, and either step may ask for a [`Restart`].
+//! The attempts of one statement. Each is prepared and then executed, and either step may ask for a
+//! [`Restart`].
 
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::Arc;
@@ -214,7 +215,8 @@ impl Runner<'_> {
         ControlFlow::Continue(prepared)
     }
 
-    /// Executes an attempt. After a failure, it rolls the attempt back, and returns a restart or the client's error.
+    /// Executes an attempt. After a failure, it rolls the attempt back, and returns a restart or the client's
+    /// error.
     async fn execute(
         &mut self,
         source: Source<'_>,
@@ -306,8 +308,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Returns the isolation level and READ ONLY mode of an autocommit statement. Consumes the settings that SET
-    /// TRANSACTION made for the next transaction.
+    /// Returns the isolation level and READ ONLY mode of an autocommit statement. Consumes the settings that
+    /// SET TRANSACTION made for the next transaction.
     fn take_autocommit_characteristics(&mut self) -> Characteristics {
         let (isolation, read_only) = std::mem::take(&mut self.txn.next);
         let settings = self.frame.settings();

@@ -1,5 +1,6 @@
-//! The authorization step: checks a plan's privileges and table locks. It runs before every execution, wherever
-//! the plan came from, because cached plans are shared between accounts and outlive changes of roles and locks.
+//! The authorization step: checks a plan's privileges and table locks. It runs before every execution,
+//! wherever the plan came from, because cached plans are shared between accounts and outlive changes of roles
+//! and locks.
 
 use rutile_auth::{AccountName, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
@@ -20,7 +21,8 @@ const DML_PRIVILEGES: Privileges =
 ///
 /// # Errors
 ///
-/// Fails as [`check_privileges`] does, or if the session's own LOCK TABLES or XA state does not allow the plan.
+/// Fails as [`check_privileges`] does, or if the session's own LOCK TABLES or XA state does not allow the
+/// plan.
 pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
     frame.identity.check_plan_writable(plan)?;
     check_privileges_in(plan, frame, txn)?;

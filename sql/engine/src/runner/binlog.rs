@@ -1,7 +1,7 @@
 //! The binary log as a statement sees it: its position, and the system variables that describe it.
 //!
-//! A transaction with a snapshot sees the position of that snapshot. Other statements see a position after all
-//! earlier commits. Finding a position needs I/O, which binding cannot do, so a statement that reads
+//! A transaction with a snapshot sees the position of that snapshot. Other statements see a position after
+//! all earlier commits. Finding a position needs I/O, which binding cannot do, so a statement that reads
 //! `@@gtid_executed` is planned a second time once the position is known.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -76,8 +76,8 @@ pub fn binlog_variable(instance: &Instance, name: &str) -> Option<VariableValue>
 impl Runner<'_> {
     /// Returns the position that the statement sees, or `None` if the log is off.
     ///
-    /// Under table locks, a REPEATABLE READ transaction takes its snapshot now. Tools read the position, unlock the
-    /// tables and only then read them.
+    /// Under table locks, a REPEATABLE READ transaction takes its snapshot now. Tools read the position,
+    /// unlock the tables and only then read them.
     ///
     /// # Errors
     ///

@@ -1,12 +1,13 @@
 //! Holds the table definitions that a statement uses, and validates its reads against the schema lease.
 //!
-//! Schema changes do not wait for a server whose lease has lapsed, so a statement that stalls may go on to read rows that
-//! its definitions no longer describe. Results are therefore checked after they are read and before they are returned.
-//! They are valid in three cases:
+//! Schema changes do not wait for a server whose lease has lapsed, so a statement that stalls may go on to
+//! read rows that its definitions no longer describe. Results are therefore checked after they are read and
+//! before they are returned. They are valid in three cases:
 //!
 //! - The lease has not lapsed, so every schema change has waited for the read.
 //! - The tables are still unchanged.
-//! - The read's snapshot lies within the lease, and its data has not been destroyed, which would make rows disappear.
+//! - The read's snapshot lies within the lease, and its data has not been destroyed, which would make rows
+//!   disappear.
 
 use std::sync::Arc;
 
@@ -123,8 +124,8 @@ impl ReadCheck {
             && catalog.client().pd().gc_safe_point().await? <= ts)
     }
 
-    /// Replaces an error that an outdated definition may have caused. It does not reload the catalog, because the error may
-    /// be that the cluster is unavailable.
+    /// Replaces an error that an outdated definition may have caused. It does not reload the catalog, because
+    /// the error may be that the cluster is unavailable.
     fn explain(&self, error: Error) -> Error {
         let is_outdated = |catalog: &Catalog| {
             self.snapshot_within_lease().is_none()
@@ -134,7 +135,8 @@ impl ReadCheck {
         if self.ctx.server_catalog().is_ok_and(is_outdated) { Error::LockLost } else { error }
     }
 
-    /// Returns the timestamp of the statement's snapshot, if it reads nothing else and the definitions describe that snapshot.
+    /// Returns the timestamp of the statement's snapshot, if it reads nothing else and the definitions
+    /// describe that snapshot.
     fn snapshot_within_lease(&self) -> Option<Timestamp> {
         self.ctx.txn.snapshot_ts().filter(|ts| self.is_snapshot_read && *ts <= self.lease.until)
     }

@@ -32,9 +32,9 @@ use crate::transaction::TransactionState;
 use crate::variables::{SessionSettings, SessionVariables};
 
 /// The environment in which a sequence of statements runs: whose privileges apply, which variables are
-/// visible, where diagnostics go, and what cancels them. A session has one frame for the client's statements, and
-/// every run of a stored program has a [child](Frame::child) of its caller's. The transaction is not part of a frame;
-/// see [`TransactionState`].
+/// visible, where diagnostics go, and what cancels them. A session has one frame for the client's statements,
+/// and every run of a stored program has a [child](Frame::child) of its caller's. The transaction is not part
+/// of a frame; see [`TransactionState`].
 pub struct Frame {
     /// The system variables, and what else all frames of the session share.
     pub state: Arc<SessionState>,
@@ -121,7 +121,8 @@ pub struct StatementState {
     pub(super) time_limit: Option<TimeLimit>,
     /// The reason why the last attempt ended with `TableChanging`.
     pub(super) blocker: Option<Blocker>,
-    /// The last attempt did not start, because the query names a table that is not in the transaction's snapshot.
+    /// The last attempt did not start, because the query names a table that is not in the transaction's
+    /// snapshot.
     pub(super) has_newer_table: bool,
     /// The session variables from before the statement's `SET_VAR` hints.
     pub(crate) saved_variables: Option<Box<SessionVariables>>,
@@ -367,7 +368,8 @@ impl Frame {
     pub fn schema(&self, txn: &TransactionState) -> Arc<InfoSchema> {
         let current = self.instance().catalog.snapshot();
         self.temporary.overlay(match &txn.open {
-            // An account that no longer reaches the time of its transaction must not learn of it from binding errors.
+            // An account that no longer reaches the time of its transaction must not learn of it from binding
+            // errors.
             Some(open) if self.reaches_time_of(txn) => open.schema(current),
             _ => current,
         })

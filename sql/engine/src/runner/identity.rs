@@ -26,7 +26,8 @@ use crate::variables::{self, VariableValue};
 /// Maximum time that the status variables wait for the RSA key.
 const RSA_KEY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An account with its active roles, in a session. It never changes: SET ROLE and stored programs create another one.
+/// An account with its active roles, in a session. It never changes: SET ROLE and stored programs create
+/// another one.
 pub struct Identity {
     pub(super) session: Arc<SessionState>,
     pub account: AccountName,
@@ -80,7 +81,8 @@ impl Identity {
         })
     }
 
-    /// Creates the identity of a background task of the server, which shows `account` but needs no stored one.
+    /// Creates the identity of a background task of the server, which shows `account` but needs no stored
+    /// one.
     pub(crate) fn system(session: &Arc<SessionState>, account: AccountName) -> Arc<Identity> {
         Arc::new(Identity {
             session: Arc::clone(session),
@@ -104,7 +106,8 @@ impl Identity {
         self.reload_access()
     }
 
-    /// Reloads the privileges of the account and its roles. An active role that has been revoked contributes none.
+    /// Reloads the privileges of the account and its roles. An active role that has been revoked contributes
+    /// none.
     fn reload_access(&self) -> Arc<SecurityContext> {
         let schema = self.session.instance.catalog.snapshot();
         let mandatory = self.session.mandatory_roles();

@@ -1,7 +1,7 @@
 //! The metadata locks of statements that have a plan. They are all weak, and so are taken in local memory.
 //!
-//! The locks follow from the plan, but the plan is valid only under the locks. A statement that has to wait, or whose
-//! tables have changed before it got the locks, therefore resolves its names again.
+//! The locks follow from the plan, but the plan is valid only under the locks. A statement that has to wait,
+//! or whose tables have changed before it got the locks, therefore resolves its names again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,8 +145,9 @@ impl StatementLocks<'_> {
             || names.all(|name| version(&current, name) == version(self.pinned, name))
     }
 
-    /// Fails if the open transaction has used this table under other IDs, so that its row locks no longer protect the rows.
-    /// The transaction's metadata lock prevents that, unless a server of release 0.5.0 has rebuilt the table.
+    /// Fails if the open transaction has used this table under other IDs, so that its row locks no longer
+    /// protect the rows. The transaction's metadata lock prevents that, unless a server of release 0.5.0 has
+    /// rebuilt the table.
     fn check_identity(&self, table: &TableInfo) -> Result<(), Blocker> {
         match &self.txn.open {
             Some(open) if open.has_used_predecessor(table, self.pinned) => {
@@ -170,7 +171,8 @@ impl StatementLocks<'_> {
     }
 }
 
-/// Returns the locks of a plan in MySQL's order, and the position of the first lock on an object that the statement does not name.
+/// Returns the locks of a plan in MySQL's order, and the position of the first lock on an object that the
+/// statement does not name.
 pub(super) fn requests(
     plan: &Plan,
     schema: &InfoSchema,
@@ -271,8 +273,8 @@ impl Runner<'_> {
 }
 
 impl Frame {
-    /// Returns whether the session holds named locks or table locks. Its reads must then have a timestamp, which keeps a
-    /// delayed one-phase commit of the previous holder from taking effect after them.
+    /// Returns whether the session holds named locks or table locks. Its reads must then have a timestamp,
+    /// which keeps a delayed one-phase commit of the previous holder from taking effect after them.
     pub(super) fn holds_leased_locks(&self) -> bool {
         self.state.connection.leased_locks.generation().is_some()
     }

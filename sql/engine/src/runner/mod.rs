@@ -2,23 +2,24 @@
 //!
 //! [`Runner::run`] takes a parsed statement through these steps:
 //!
-//! 1. Plan: reuse a cached plan, or bind and optimize (`planning`). If an analysis or a past time (`past`) was
-//!    missing, load it and plan again.
+//! 1. Plan: reuse a cached plan, or bind and optimize (`planning`). If an analysis or a past time (`past`)
+//!    was missing, load it and plan again.
 //! 2. Choose the transaction mode from the plan's properties (`retry`), and set the statement's savepoint.
 //! 3. Authorize: check privileges (`authorize`), then take metadata locks (`locks`).
-//! 4. Execute, on a dedicated thread if the plan may block, and validate the definitions that were used (`definitions`).
-//! 5. Finish: commit an autocommit statement. After an error, roll back to the savepoint and, if the error was
-//!    a conflict of an autocommit statement, start again at step 1 (`attempts`).
+//! 4. Execute, on a dedicated thread if the plan may block, and validate the definitions that were used
+//!    (`definitions`).
+//! 5. Finish: commit an autocommit statement. After an error, roll back to the savepoint and, if the error
+//!    was a conflict of an autocommit statement, start again at step 1 (`attempts`).
 //!
-//! An autocommit statement has the outcome of BEGIN, the statement, COMMIT. If it is addressed by key, its first
-//! attempt is optimistic, which saves the lock requests; that attempt never waits, and any conflict leads to a
-//! pessimistic one.
+//! An autocommit statement has the outcome of BEGIN, the statement, COMMIT. If it is addressed by key, its
+//! first attempt is optimistic, which saves the lock requests; that attempt never waits, and any conflict
+//! leads to a pessimistic one.
 //!
-//! An autocommit statement that may run stored functions or triggers opens a transaction that ends with it, which
-//! their statements share.
+//! An autocommit statement that may run stored functions or triggers opens a transaction that ends with it,
+//! which their statements share.
 //!
-//! The runner works on a [`Frame`] and the session's [`TransactionState`], and knows nothing of sessions or the
-//! protocol.
+//! The runner works on a [`Frame`] and the session's [`TransactionState`], and knows nothing of sessions or
+//! the protocol.
 
 mod attempts;
 pub mod authorize;
@@ -80,8 +81,8 @@ use rutile_types::function_names::is_aggregate;
 pub struct StatementRequest {
     /// SQL text of the statement.
     pub text: Bytes,
-    /// The options with which the text was parsed. `None` stands for the session's, and suits only a statement whose text
-    /// is neither stored nor logged.
+    /// The options with which the text was parsed. `None` stands for the session's, and suits only a
+    /// statement whose text is neither stored nor logged.
     pub parse_options: Option<rutile_parser::ParseOptions>,
     /// Values of the `?` placeholders.
     pub params: Vec<Datum>,
@@ -105,8 +106,8 @@ pub struct StatementRequest {
     pub variable_types: Option<Arc<[FieldType]>>,
     /// In a stored program, the statement's plan.
     pub program_plan: Option<Arc<FragmentPlans>>,
-    /// Whether the value is for a variable, a parameter or the result of a stored program. Strict mode then rejects
-    /// invalid values.
+    /// Whether the value is for a variable, a parameter or the result of a stored program. Strict mode then
+    /// rejects invalid values.
     pub is_assigned: bool,
     /// The rows that a DELETE of row expiry deletes.
     pub expired: Option<Arc<ExpiredRows>>,
@@ -412,8 +413,8 @@ impl Runner<'_> {
             let Some(into) = into else {
                 let is_locking_read = plan.properties.locks_rows && !plan.properties.writes;
                 if is_locking_read && self.txn.open.is_none() && matches!(rows, ResultRows::Batches(_)) {
-                    // The commit validates the locks, and the statement can run again as long as no row was sent.
-                    // The caller's `finish` or `abort` finds the transaction ended.
+                    // The commit validates the locks, and the statement can run again as long as no row was
+                    // sent. The caller's `finish` or `abort` finds the transaction ended.
                     Box::pin(self.finish(ctx)).await?;
                 }
                 return Ok(Outcome::Rows(ResultSet { schema, rows, context: Arc::clone(ctx) }));
@@ -670,8 +671,8 @@ impl Drop for TimeLimit {
     }
 }
 
-/// Returns whether the statement is a bulk load that has ended its transaction in order to publish its rows. As with a
-/// commit, only the load itself can tell from then on whether it has taken effect.
+/// Returns whether the statement is a bulk load that has ended its transaction in order to publish its rows.
+/// As with a commit, only the load itself can tell from then on whether it has taken effect.
 fn is_publishing(ctx: &StatementContext) -> bool {
     !ctx.txn.is_explicit() && ctx.txn.active_transaction().is_some_and(Transaction::is_ended)
 }
@@ -684,8 +685,8 @@ async fn interruption(ctx: &StatementContext) {
     }
 }
 
-/// Runs a plan that may block to completion on a new thread, so that it stalls no runtime worker and this task
-/// can keep watching the client. A thread pool would let enough sleeping statements hold up all others.
+/// Runs a plan that may block to completion on a new thread, so that it stalls no runtime worker and this
+/// task can keep watching the client. A thread pool would let enough sleeping statements hold up all others.
 async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Result<Output> {
     let execution = async move {
         let materialized = async {
@@ -759,8 +760,8 @@ impl<'a> Source<'a> {
         matches!(self, Source::Statement(S::Insert(_) | S::Update(_) | S::Delete(_) | S::LoadData(_)))
     }
 
-    /// Returns whether strict `sql_mode` turns invalid values into errors. It does for data-changing statements
-    /// without IGNORE.
+    /// Returns whether strict `sql_mode` turns invalid values into errors. It does for data-changing
+    /// statements without IGNORE.
     fn is_strict(self) -> bool {
         match self {
             Source::Statement(Statement::Insert(insert)) => !insert.ignore,

@@ -1,11 +1,12 @@
-//! Authorization of the statements whose caller has chosen an earlier time: `AS OF` transactions and stale reads.
+//! Authorization of the statements whose caller has chosen an earlier time: `AS OF` transactions and stale
+//! reads.
 //!
 //! **Invariants:**
 //!
-//! - The account [reaches that time](SecurityContext::reaches_past). A transaction is checked for each statement, because a
-//!   grant may arrive while it is open.
-//! - The past is read with the caller's own privileges. A definer has lent its privileges to the present definition of a
-//!   view or routine, for use on the present rows.
+//! - The account [reaches that time](SecurityContext::reaches_past). A transaction is checked for each
+//!   statement, because a grant may arrive while it is open.
+//! - The past is read with the caller's own privileges. A definer has lent its privileges to the present
+//!   definition of a view or routine, for use on the present rows.
 
 use rutile_auth::{AccountName, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
@@ -36,8 +37,8 @@ pub(super) fn check_plan(plan: &Plan, frame: &Frame, txn: &TransactionState) -> 
     Ok(())
 }
 
-/// Checks that SHOW and the system tables may be used. In an `AS OF` transaction they would combine the names of that time
-/// with the present statistics, regions and accounts.
+/// Checks that SHOW and the system tables may be used. In an `AS OF` transaction they would combine the names
+/// of that time with the present statistics, regions and accounts.
 pub(crate) fn check_definitions(frame: &Frame, txn: &TransactionState) -> Result<()> {
     if txn.history().is_some() && !frame.identity.security_context().reads_all_history() {
         return Err(Error::PastDefinitionsDenied);
@@ -45,8 +46,8 @@ pub(crate) fn check_definitions(frame: &Frame, txn: &TransactionState) -> Result
     Ok(())
 }
 
-/// Checks that the frame may run a program as the account `runs_as`. In an `AS OF` transaction, that must be an account
-/// which the caller could name as the definer of a program of its own.
+/// Checks that the frame may run a program as the account `runs_as`. In an `AS OF` transaction, that must be
+/// an account which the caller could name as the definer of a program of its own.
 pub(crate) fn check_program(
     program: &StoredProgram,
     runs_as: &AccountName,
@@ -61,8 +62,8 @@ pub(crate) fn check_program(
     checked.map_err(|_| Error::DefinerInPast { kind: program.kind().name(), name: program.name.clone() })
 }
 
-/// Checks that the frame may evaluate a past time. With the variable `timestamp`, a caller could choose the time that another
-/// account's program derives from `NOW()`.
+/// Checks that the frame may evaluate a past time. With the variable `timestamp`, a caller could choose the
+/// time that another account's program derives from `NOW()`.
 pub(crate) fn check_clock(frame: &Frame) -> Result<()> {
     if frame.has_switched_account && frame.settings().timestamp_micros.is_some() {
         let reason = "a program of another account needs the real time; SET timestamp = DEFAULT first";
@@ -71,14 +72,16 @@ pub(crate) fn check_clock(frame: &Frame) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether an autocommit query may read the data of `staleness_s` seconds ago. If not, it reads the present.
+/// Returns whether an autocommit query may read the data of `staleness_s` seconds ago. If not, it reads the
+/// present.
 pub(super) fn allows_stale_read(plan: &Plan, staleness_s: u64, frame: &Frame) -> bool {
     // A program may decide what to write from what it reads.
     if !frame.call_stack.is_empty() {
         return false;
     }
     let instance = frame.instance();
-    // Older data may not match the schema. Grants are catalog changes too, so this also respects the account's horizon.
+    // Older data may not match the schema. Grants are catalog changes too, so this also respects the
+    // account's horizon.
     let is_catalog_unchanged = instance.catalog.unchanged_for().as_secs() > staleness_s;
     is_catalog_unchanged
         && check_without_definers(plan, &frame.identity.security_context(), &instance.catalog.snapshot())

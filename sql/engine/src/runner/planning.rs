@@ -29,11 +29,12 @@ use crate::plan_cache::cached_plan::is_same_plan;
 /// Name of the trace table. Queries that read it are not traced.
 const OPTIMIZER_TRACE_TABLE: &str = "OPTIMIZER_TRACE";
 
-/// Maximum number of loads for one statement. A second load is needed if an analysis is evicted or replaced during the
-/// first.
+/// Maximum number of loads for one statement. A second load is needed if an analysis is evicted or replaced
+/// during the first.
 const ANALYSIS_LOADS_MAX: u32 = 2;
 
-/// The analyses that one statement loads. Planning does no I/O: it notes which analyses are missing, and the statement is planned again once they have been loaded.
+/// The analyses that one statement loads. Planning does no I/O: it notes which analyses are missing, and the
+/// statement is planned again once they have been loaded.
 #[derive(Default)]
 pub(super) struct AnalysisLoads {
     loaded: Vec<Arc<Analysis>>,
@@ -53,8 +54,8 @@ impl AnalysisLoads {
         !self.missing.is_empty() && self.count < ANALYSIS_LOADS_MAX
     }
 
-    /// Loads the missing analyses. If that fails, the statement is planned with their summaries. There is no timeout, so
-    /// that plans do not depend on timing.
+    /// Loads the missing analyses. If that fails, the statement is planned with their summaries. There is no
+    /// timeout, so that plans do not depend on timing.
     pub(super) async fn load(&mut self, instance: &Instance, cancel: &CancellationToken) {
         let load = instance.statistics.load_analyses(&instance.client, &self.missing);
         let loaded = cancel.run_until_cancelled(load).await;
@@ -72,8 +73,8 @@ impl AnalysisLoads {
 }
 
 impl Runner<'_> {
-    /// Returns a cached plan that applies to this execution, or builds a new one. The values of a cached plan's
-    /// slots are added to the parameters in `ctx`.
+    /// Returns a cached plan that applies to this execution, or builds a new one. The values of a cached
+    /// plan's slots are added to the parameters in `ctx`.
     pub(super) fn plan(
         &mut self,
         source: Source<'_>,
@@ -214,8 +215,8 @@ pub(super) fn keep_charged(bytes: usize, ctx: &StatementContext) -> Result<()> {
     Ok(ctx.memory.grow(bytes.saturating_sub(UNCHARGED_BYTES_MAX))?)
 }
 
-/// Replaces the slots of a cached plan, which start at `first_slot`, by their values in the expression that an
-/// out-of-range error quotes.
+/// Replaces the slots of a cached plan, which start at `first_slot`, by their values in the expression that
+/// an out-of-range error quotes.
 pub(super) fn with_slot_values(mut error: Error, first_slot: usize, ctx: &StatementContext) -> Error {
     let message = match &mut error {
         Error::ValueOutOfRange { expression, .. } => expression,

@@ -3,9 +3,9 @@
 //! Invariant: once SET GLOBAL has turned one of them on, no session that it covers commits a write.
 //!
 //! A statement checks them while it holds the global intention lock, and a commit while it holds the commit
-//! intention lock. SET GLOBAL takes the global read lock, which conflicts with both, and releases it when every
-//! server has the new value. A write therefore either ends before SET GLOBAL returns or sees the value. A server that
-//! stalls meanwhile loses its locks with its lease, and cannot commit what it began before.
+//! intention lock. SET GLOBAL takes the global read lock, which conflicts with both, and releases it when
+//! every server has the new value. A write therefore either ends before SET GLOBAL returns or sees the value.
+//! A server that stalls meanwhile loses its locks with its lease, and cannot commit what it began before.
 //!
 //! The databases that the [replication job](crate::replica) follows are read-only whatever these variables
 //! say. Their rows are checked here, and their definitions by the catalog. The job's own sessions are exempt
@@ -29,8 +29,8 @@ impl Identity {
     ///
     /// # Errors
     ///
-    /// Fails with error 1290 if the cluster is read-only for the current account, and with 3032 if `offline_mode`
-    /// is closing the connection.
+    /// Fails with error 1290 if the cluster is read-only for the current account, and with 3032 if
+    /// `offline_mode` is closing the connection.
     pub fn check_writable(&self) -> Result<()> {
         let modes = self.session.instance.modes();
         if modes.offline && self.session.connection.is_ordinary_client() {

@@ -1,7 +1,7 @@
 //! Chooses how each attempt of a statement locks its writes, and whether a failed attempt is repeated.
 //!
-//! [`Mode::choose`] and [`Mode::retry`] are the two transitions of a state machine, and have no effects. `retry.txt`
-//! lists all of them. See "Autocommit statements" in `docs/architecture/executor.md`.
+//! [`Mode::choose`] and [`Mode::retry`] are the two transitions of a state machine, and have no effects.
+//! `retry.txt` lists all of them. See "Autocommit statements" in `docs/architecture/executor.md`.
 
 use std::time::Duration;
 
@@ -79,7 +79,8 @@ impl Needs {
         let PlanProperties { writes, locks_rows, addressed_by_key, may_block, .. } = plan.properties;
         let (is_repeatable, checks_children) = match &plan.body {
             PlanBody::Insert(insert) => (!matches!(insert.source, InsertSource::File(_)), insert.replace),
-            // IGNORE does not run again after a duplicate, and only an attempt with locks checks the children first.
+            // IGNORE does not run again after a duplicate, and only an attempt with locks checks the children
+            // first.
             PlanBody::Update(update) => (true, update.ignore),
             PlanBody::Delete(_) => (true, true),
             _ => (false, false),
@@ -148,7 +149,8 @@ impl Mode {
         }
     }
 
-    /// Returns the delay after a failed attempt. None is needed if the next attempt is the first that can wait.
+    /// Returns the delay after a failed attempt. None is needed if the next attempt is the first that can
+    /// wait.
     pub fn backoff(self, attempts: u32) -> Option<Duration> {
         (self != Mode::Optimistic).then(|| Duration::from_micros(200 << attempts.min(8)))
     }

@@ -1,5 +1,5 @@
-//! The plan under which a transaction is undone. It computes nothing, but lists the tables and privileges, so that the
-//! reversal is authorized, locked, retried and committed like any autocommit write.
+//! The plan under which a transaction is undone. It computes nothing, but lists the tables and privileges, so
+//! that the reversal is authorized, locked, retried and committed like any autocommit write.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ pub(crate) fn changed_definition(changed: &ChangedTable, schema: &InfoSchema) ->
     Some(changed.obstacle(reason))
 }
 
-/// Plans a reversal. Fails with `CannotUndo` if a definition has changed, and with error 1142 if the account may not
-/// skip the triggers.
+/// Plans a reversal. Fails with `CannotUndo` if a definition has changed, and with error 1142 if the account
+/// may not skip the triggers.
 pub(super) fn plan(reversal: &Reversal, ctx: &StatementContext) -> Result<Plan> {
     let nothing = Statement::Do(vec![Expr::literal(Literal::Null)]);
     let mut plan = binder::plan(&nothing, 0, ctx.bind_context(&[]))?;

@@ -23,7 +23,8 @@ pub struct SessionState {
     pub instance: Arc<Instance>,
     /// The session's entry in the connection registry.
     pub connection: Arc<ConnectionHandle>,
-    /// The account for what the session keeps between statements. Each such object holds a reservation from it.
+    /// The account for what the session keeps between statements. Each such object holds a reservation from
+    /// it.
     pub memory: Arc<MemoryTracker>,
     /// Session values of the system variables.
     pub variables: RwLock<SessionVariables>,
@@ -37,7 +38,8 @@ pub struct SessionState {
     pub host: String,
     /// The password has expired and must be changed before any other statement runs.
     pub password_expired: AtomicBool,
-    /// The connection is closed after the response, because of COMMIT RELEASE or because it has killed itself.
+    /// The connection is closed after the response, because of COMMIT RELEASE or because it has killed
+    /// itself.
     pub is_released: AtomicBool,
     /// TLS version and cipher.
     pub tls: Option<(String, String)>,

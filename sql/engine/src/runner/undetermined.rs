@@ -1,8 +1,8 @@
 //! The wait that follows a commit whose result is undetermined.
 //!
-//! A delayed request may still commit the transaction, at a timestamp up to the end of the schema lease. The session
-//! keeps its named locks and metadata locks until cluster time has passed that bound. Their next holder then reads at a
-//! later timestamp, so it either sees the commit or prevents it.
+//! A delayed request may still commit the transaction, at a timestamp up to the end of the schema lease. The
+//! session keeps its named locks and metadata locks until cluster time has passed that bound. Their next
+//! holder then reads at a later timestamp, so it either sees the commit or prevents it.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use rutile_proto::ids::Timestamp;
 use crate::instance::Instance;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Limits the wait if PD is unavailable. It spans several leases, and cluster time advances during an outage too.
+/// Limits the wait if PD is unavailable. It spans several leases, and cluster time advances during an outage
+/// too.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// Waits until no commit that this server has sent so far can take effect above a new timestamp.

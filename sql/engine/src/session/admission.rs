@@ -1,4 +1,5 @@
-//! The last steps of a client's login: `max_connections`, `offline_mode`, the initial database and `init_connect`.
+//! The last steps of a client's login: `max_connections`, `offline_mode`, the initial database and
+//! `init_connect`.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// Fails if the server is full or in offline mode, or if the database does not exist or the account has no access to it.
+    /// Fails if the server is full or in offline mode, or if the database does not exist or the account has
+    /// no access to it.
     pub fn admit(&mut self, database: Option<String>) -> Result<()> {
         self.instance.admit_client(&self.connection)?;
         if self.instance.modes().offline && self.connection.is_ordinary_client() {
@@ -27,7 +29,8 @@ impl Session {
         }
     }
 
-    /// Runs `init_connect` on a new connection, unless the client is an administrator or must change its password.
+    /// Runs `init_connect` on a new connection, unless the client is an administrator or must change its
+    /// password.
     ///
     /// # Errors
     ///

@@ -1,5 +1,5 @@
-//! The statements of the web console. Each runs in a new session of the account that has logged in, so it is authorized,
-//! limited and listed like a client's.
+//! The statements of the web console. Each runs in a new session of the account that has logged in, so it is
+//! authorized, limited and listed like a client's.
 
 use std::sync::Arc;
 
@@ -23,8 +23,8 @@ pub enum ConsoleQuery<'a> {
 }
 
 impl ConsoleQuery<'_> {
-    /// Runs the statement for an account that has logged in from `host`. Returns the rows as text, in which NULL is
-    /// empty. Dropping the future kills the statement.
+    /// Runs the statement for an account that has logged in from `host`. Returns the rows as text, in which
+    /// NULL is empty. Dropping the future kills the statement.
     ///
     /// # Errors
     ///

@@ -1,8 +1,9 @@
 //! Sessions: the state of a connection, and the beginning and end of the client's statements.
 //!
-//! The connection passes parsed statements to [`Session::execute`] one at a time, which runs them as a stored program
-//! would (`crate::commands`). The result is either OK or a result set. Rows are computed as they are sent, so a
-//! statement with a result set ends, and commits if it is an autocommit statement, in [`Session::finish_rows`].
+//! The connection passes parsed statements to [`Session::execute`] one at a time, which runs them as a stored
+//! program would (`crate::commands`). The result is either OK or a result set. Rows are computed as they are
+//! sent, so a statement with a result set ends, and commits if it is an autocommit statement, in
+//! [`Session::finish_rows`].
 
 mod admission;
 pub mod console;
@@ -296,15 +297,16 @@ impl Session {
         self.frame.state.is_released.load(Ordering::Relaxed) || self.txn.is_undetermined
     }
 
-    /// Returns whether closing the connection would roll back a transaction, or release a table lock or a named lock.
+    /// Returns whether closing the connection would roll back a transaction, or release a table lock or a
+    /// named lock.
     pub fn holds_resources(&self) -> bool {
         self.txn.open.as_ref().is_some_and(OpenTransaction::is_visible)
             || self.txn.xa.is_some()
             || self.connection.leased_locks.generation().is_some()
     }
 
-    /// Begins the wait for the next command, and returns the timeouts for it. That for an idle transaction applies if the
-    /// transaction holds back garbage collection and is not a dump.
+    /// Begins the wait for the next command, and returns the timeouts for it. That for an idle transaction
+    /// applies if the transaction holds back garbage collection and is not a dump.
     pub fn begin_idle(&self) -> ClientTimeouts {
         let settings = self.settings();
         let idle_s = settings.idle_transaction_timeout_s;
@@ -329,15 +331,16 @@ impl Session {
         timeouts
     }
 
-    /// Records the timestamp of the open transaction for the check of `GC_HOLD_TIMEOUT`. Returns whether there is one.
+    /// Records the timestamp of the open transaction for the check of `GC_HOLD_TIMEOUT`. Returns whether
+    /// there is one.
     fn publish_snapshot(&self) -> bool {
         let ts = self.txn.open.as_ref().and_then(OpenTransaction::held_timestamp);
         self.connection.snapshot_ts.store(ts.map_or(0, |ts| ts.0), Ordering::Relaxed);
         ts.is_some()
     }
 
-    /// Rolls back a transaction that has been idle for `limit`, and returns the error for the client. The session must not
-    /// run another command.
+    /// Rolls back a transaction that has been idle for `limit`, and returns the error for the client. The
+    /// session must not run another command.
     pub async fn roll_back_idle_transaction(&mut self, limit: Duration) -> Error {
         let connection = self.connection.id;
         let user = self.connection.user();
@@ -359,8 +362,8 @@ impl Session {
         Error::IdleTransaction { seconds }
     }
 
-    /// Returns whether the session may have lost a named lock or a table lock, in which case it must not run another
-    /// command.
+    /// Returns whether the session may have lost a named lock or a table lock, in which case it must not run
+    /// another command.
     pub fn has_lost_locks(&self) -> impl Future<Output = bool> + '_ {
         let locks = &self.connection.leased_locks;
         let catalog = &self.instance.catalog;
@@ -372,8 +375,8 @@ impl Session {
         self.frame.database.as_deref()
     }
 
-    /// Builds the contents of the packet that ends a result set. An EOF packet cannot carry state changes, so they are
-    /// then left for the next response.
+    /// Builds the contents of the packet that ends a result set. An EOF packet cannot carry state changes, so
+    /// they are then left for the next response.
     fn end_of_rows(&mut self) -> OkInfo {
         if let Some(open) = &mut self.txn.open {
             open.activity.sent_result_set = true;
@@ -470,7 +473,8 @@ impl Session {
         })
     }
 
-    /// Adopts a new `system_time_zone` before a statement, so that `SYSTEM` means the same in old and new sessions.
+    /// Adopts a new `system_time_zone` before a statement, so that `SYSTEM` means the same in old and new
+    /// sessions.
     fn follow_system_zone(&mut self) {
         let version = self.instance.catalog.version();
         if std::mem::replace(&mut self.system_zone_version, version) != version {
@@ -500,8 +504,8 @@ impl Session {
         )
     }
 
-    /// Converts an interruption caused by `max_execution_time` into `QueryTimeout`, one for lack of memory into
-    /// `ServerMemoryExceeded`, and one by a resource group into `RunawayQuery`.
+    /// Converts an interruption caused by `max_execution_time` into `QueryTimeout`, one for lack of memory
+    /// into `ServerMemoryExceeded`, and one by a resource group into `RunawayQuery`.
     fn map_timeout_error(&self, error: Error) -> Error {
         if error.code() == Error::QueryInterrupted.code() && self.connection.is_out_of_memory() {
             return Error::ServerMemoryExceeded;

@@ -1,4 +1,5 @@
-//! Records finished statements in the status counters, the session's events, the statement summary and the slow-query log.
+//! Records finished statements in the status counters, the session's events, the statement summary and the
+//! slow-query log.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -106,7 +107,8 @@ impl Session {
         statement.restore_variables(&self.frame.state);
     }
 
-    /// Adds the statement to the session's status and its summary, and writes it to the slow-query log where applicable.
+    /// Adds the statement to the session's status and its summary, and writes it to the slow-query log where
+    /// applicable.
     fn record(
         &mut self,
         statement: &mut StatementState,
@@ -147,7 +149,8 @@ impl Session {
         self.log_if_slow(&settings, execution, &statement.text, running.options, running.is_admin);
     }
 
-    /// Adds a statement that ended at `now` to the session's events, with the transactions that it has ended and begun.
+    /// Adds a statement that ended at `now` to the session's events, with the transactions that it has ended
+    /// and begun.
     pub(super) fn record_events(
         &self,
         status: &mut SessionStatus,
@@ -248,7 +251,8 @@ impl Session {
     }
 }
 
-/// Returns the digest text of a statement. Text that does not parse becomes `?`, because any part of it may be a value.
+/// Returns the digest text of a statement. Text that does not parse becomes `?`, because any part of it may
+/// be a value.
 fn without_values(text: &[u8], options: ParseOptions) -> String {
     rutile_parser::digest(text, options).map_or_else(|_| "?".to_owned(), |(_, text)| text)
 }

@@ -111,8 +111,8 @@ impl SessionLocks {
     }
 }
 
-/// Runs a lock operation from a function call. The statement's task cannot yield here, so the operation must not
-/// depend on the task's cooperative budget, which only a yield refills.
+/// Runs a lock operation from a function call. The statement's task cannot yield here, so the operation must
+/// not depend on the task's cooperative budget, which only a yield refills.
 fn block_on<F: Future>(operation: F) -> F::Output {
     futures::executor::block_on(tokio::task::coop::unconstrained(operation))
 }

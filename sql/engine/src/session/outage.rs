@@ -1,11 +1,11 @@
 //! Logins and statements while the server's catalog is not [current](Catalog::is_current).
 //!
-//! Accounts, privileges, settings and tables may then have changed without this server, so clients wait, and fail if the
-//! server does not recover in time. There are two exceptions:
+//! Accounts, privileges, settings and tables may then have changed without this server, so clients wait, and
+//! fail if the server does not recover in time. There are two exceptions:
 //!
 //! - A transaction can always be ended. Its commit checks the lease itself, and rolls back if that fails.
-//! - An administrator on the loopback interface can log in, and list and kill sessions. Such a login is checked again
-//!   before the session does anything else.
+//! - An administrator on the loopback interface can log in, and list and kill sessions. Such a login is
+//!   checked again before the session does anything else.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -125,8 +125,8 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// Fails with `SchemaOutOfDate` if the server does not recover in time, or with `AccessDenied` if the session's
-    /// login turns out to have been invalid.
+    /// Fails with `SchemaOutOfDate` if the server does not recover in time, or with `AccessDenied` if the
+    /// session's login turns out to have been invalid.
     pub async fn admit_command(&mut self) -> Result<()> {
         if self.is_admitted() {
             return Ok(());

@@ -27,8 +27,8 @@ pub struct PointReadResult {
 }
 
 impl Session {
-    /// Runs a cached point get synchronously. `prepared` is the statement's id, if it is prepared. Returns `None`,
-    /// without side effects, if the statement must take the normal path.
+    /// Runs a cached point get synchronously. `prepared` is the statement's id, if it is prepared. Returns
+    /// `None`, without side effects, if the statement must take the normal path.
     pub fn try_point_read(
         &mut self,
         cached: &CachedStatement,

@@ -15,8 +15,8 @@ use crate::commands::prepared::{self, LONG_TEXT_BYTES};
 use crate::plan_cache::{self, CachedStatement};
 
 impl Session {
-    /// Parses the first statement of a client's query. A long query is shown in the process list meanwhile, until
-    /// the statement ends or its parse error is recorded.
+    /// Parses the first statement of a client's query. A long query is shown in the process list meanwhile,
+    /// until the statement ends or its parse error is recorded.
     ///
     /// # Errors
     ///

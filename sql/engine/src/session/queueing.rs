@@ -1,6 +1,6 @@
-//! Decides which statements pass the [admission queue](crate::instance::admission_queue): the first of each transaction
-//! that may use a table, unless the session may hold a lock. The permit lasts until the transaction ends. The statement's
-//! resource group decides its place in the queue.
+//! Decides which statements pass the [admission queue](crate::instance::admission_queue): the first of each
+//! transaction that may use a table, unless the session may hold a lock. The permit lasts until the
+//! transaction ends. The statement's resource group decides its place in the queue.
 
 use std::time::Instant;
 
@@ -11,8 +11,8 @@ use rutile_parser::ast::{ObjectReference, Statement};
 use super::Session;
 use crate::runner::may_use_tables;
 
-/// Returns whether a statement is subject to admission. Those that end a transaction, inspect the server or relieve it
-/// are not.
+/// Returns whether a statement is subject to admission. Those that end a transaction, inspect the server or
+/// relieve it are not.
 fn is_queued(statement: &Statement) -> bool {
     use Statement as S;
     match statement {
@@ -22,8 +22,8 @@ fn is_queued(statement: &Statement) -> bool {
     }
 }
 
-/// Returns whether a statement is a query on nothing but the server's own state, such as the process list. An operator
-/// needs those most under overload. `database` is the current one.
+/// Returns whether a statement is a query on nothing but the server's own state, such as the process list. An
+/// operator needs those most under overload. `database` is the current one.
 fn inspects_server(statement: &Statement, database: Option<&str>) -> bool {
     if !matches!(statement, Statement::Query(_)) {
         return false;
@@ -40,7 +40,8 @@ fn inspects_server(statement: &Statement, database: Option<&str>) -> bool {
 }
 
 impl Session {
-    /// Puts the statement that is starting into its resource group. A `hint` that cannot be followed raises a warning.
+    /// Puts the statement that is starting into its resource group. A `hint` that cannot be followed raises a
+    /// warning.
     pub(super) fn enter_group(&mut self, mut hint: Option<&str>) {
         if let Some(name) = hint
             && let Err(error) = self.check_group_hint(name)
@@ -76,7 +77,8 @@ impl Session {
             || self.connection.leased_locks.generation().is_some()
     }
 
-    /// Takes a permit if the statement needs one. Returns false if it has to [wait](Session::wait_for_permit).
+    /// Takes a permit if the statement needs one. Returns false if it has to
+    /// [wait](Session::wait_for_permit).
     pub(super) fn try_take_permit(&mut self, statement: &Statement) -> bool {
         if self.permit.is_some() || !is_queued(statement) || self.may_hold_locks() {
             return true;

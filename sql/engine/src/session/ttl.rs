@@ -1,5 +1,6 @@
-//! The session in which expired rows are deleted. Its transaction takes the path of any other, with the same metadata
-//! locks, commit checks and binary logging. It has the global settings, in which it computes virtual columns.
+//! The session in which expired rows are deleted. Its transaction takes the path of any other, with the same
+//! metadata locks, commit checks and binary logging. It has the global settings, in which it computes virtual
+//! columns.
 
 use std::sync::Arc;
 
@@ -29,7 +30,8 @@ const USER: &str = "system user";
 ///
 /// # Errors
 ///
-/// Fails if the stores cannot be read, or a virtual column needs a session and the server has no connection to spare.
+/// Fails if the stores cannot be read, or a virtual column needs a session and the server has no connection
+/// to spare.
 pub(crate) async fn scan_expired(
     instance: &Arc<Instance>,
     table: &TableInfo,
@@ -53,8 +55,8 @@ pub(crate) async fn scan_expired(
     keys
 }
 
-/// Deletes the rows that are still expired in one transaction of a new session, and returns their number. `table` is
-/// qualified and quoted.
+/// Deletes the rows that are still expired in one transaction of a new session, and returns their number.
+/// `table` is qualified and quoted.
 ///
 /// # Errors
 ///

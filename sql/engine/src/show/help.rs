@@ -9,8 +9,8 @@ use rutile_types::Collation;
 
 use super::result::ShowResult;
 
-/// Returns the help for a LIKE pattern: the text of a single topic, the items of a single category, or a list of the
-/// topics and categories that match.
+/// Returns the help for a LIKE pattern: the text of a single topic, the items of a single category, or a list
+/// of the topics and categories that match.
 pub fn help(search: &str) -> ShowResult {
     let pattern = Pattern::new(search.as_bytes(), Some('\\'), Collation::DEFAULT);
     let topics = topics();

@@ -54,8 +54,8 @@ fn region_row(found: &RegionAndLeader, table: &TableInfo) -> Vec<Datum> {
     ]
 }
 
-/// Formats a boundary in PD form as `t_{table}_r_{handle}` or `t_{table}_i_{index}_{values}`. Returns `None` if it is not
-/// in any table.
+/// Formats a boundary in PD form as `t_{table}_r_{handle}` or `t_{table}_i_{index}_{values}`. Returns `None`
+/// if it is not in any table.
 fn boundary(pd_key: &[u8], table: &TableInfo) -> Option<String> {
     let key = codec::decode_bytes_exact(pd_key).ok()?;
     let mut rest = key.strip_prefix(&[row::TABLE_PREFIX][..])?;

@@ -28,8 +28,8 @@ impl ShowResult {
     }
 
     /// Creates an empty result from space-separated column specifications of the form `title[:type]`. The
-    /// type is a length in characters, `text` for a long text, `enum` for a code of up to three letters, or `int`
-    /// or `n` for an integer. A `~` in a title stands for a space.
+    /// type is a length in characters, `text` for a long text, `enum` for a code of up to three letters, or
+    /// `int` or `n` for an integer. A `~` in a title stands for a space.
     pub fn empty(titles: &str) -> ShowResult {
         let column = |word: &str| {
             let (title, kind) = word.split_once(':').unwrap_or((word, ""));

@@ -178,7 +178,8 @@ fn resolve_account(
     }
 }
 
-/// `SHOW ENGINE {name | ALL} {STATUS | MUTEX | LOGS}`. Only the status of InnoDB and of the Performance Schema has rows.
+/// `SHOW ENGINE {name | ALL} {STATUS | MUTEX | LOGS}`. Only the status of InnoDB and of the Performance
+/// Schema has rows.
 ///
 /// # Errors
 ///

@@ -23,8 +23,8 @@ fn empty_result(titles: &str, ctx: &StatementContext) -> ShowResult {
     result
 }
 
-/// Returns the visible base tables whose rows in `result` may pass the statement's filter, with the summaries of their
-/// statistics.
+/// Returns the visible base tables whose rows in `result` may pass the statement's filter, with the summaries
+/// of their statistics.
 fn tables(
     result: &ShowResult,
     statement: &Statement,

@@ -155,7 +155,8 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
     row
 }
 
-/// Returns a CREATE or GRANT statement with its names quoted as `sql_quote_show_create` and `ANSI_QUOTES` request.
+/// Returns a CREATE or GRANT statement with its names quoted as `sql_quote_show_create` and `ANSI_QUOTES`
+/// request.
 pub(super) fn definition(sql: &str, ctx: &StatementContext) -> Result<Datum> {
     let quotes_all = ctx.environment.variable(None, "sql_quote_show_create")?.0.as_u64() != Some(0);
     let quote = if ctx.eval.sql_mode.contains(SqlMode::ANSI_QUOTES) { "\"" } else { "`" };
@@ -172,8 +173,9 @@ pub(super) fn definition(sql: &str, ctx: &StatementContext) -> Result<Datum> {
     Ok(string(editor.statement_string()))
 }
 
-/// Returns the character set in which a view or program is shown. A dump reads the statement without conversion, and declares
-/// that character set when it is loaded. It is the creator's, unless the statement would mean something else in that.
+/// Returns the character set in which a view or program is shown. A dump reads the statement without
+/// conversion, and declares that character set when it is loaded. It is the creator's, unless the statement
+/// would mean something else in that.
 pub(super) fn shown_charset(sql: &str, creator_charset: &str, options: ParseOptions) -> Charset {
     let charset = Charset::from_name(creator_charset).ok();
     charset.filter(|charset| survives_encoding(sql, *charset, options)).unwrap_or(Charset::Utf8mb4)

@@ -1,5 +1,5 @@
-//! The metadata locks that a session holds beyond its transaction: those of LOCK TABLES, FLUSH TABLES WITH READ LOCK and
-//! LOCK INSTANCE FOR BACKUP.
+//! The metadata locks that a session holds beyond its transaction: those of LOCK TABLES, FLUSH TABLES WITH
+//! READ LOCK and LOCK INSTANCE FOR BACKUP.
 
 use rutile_catalog::service::leased_locks::LeasedLock;
 use rutile_cluster::metadata_lock::{LockOwner, LockSet};
@@ -15,7 +15,8 @@ pub struct ExplicitLocks {
     pub(crate) _lease: LeasedLock,
 }
 
-/// Checks that the locks of a session in LOCK TABLES mode allow reading the table, or writing it if `is_write` is set.
+/// Checks that the locks of a session in LOCK TABLES mode allow reading the table, or writing it if
+/// `is_write` is set.
 pub(crate) fn check_locked(
     locks: &LockOwner,
     case: NameCase,

@@ -54,7 +54,8 @@ pub struct TransactionState {
     /// The result of a commit is unknown. The connection must be closed, so that the client does not assume a
     /// rollback.
     pub is_undetermined: bool,
-    /// Whether the last transaction that the client could see has committed, until monitoring takes the value.
+    /// Whether the last transaction that the client could see has committed, until monitoring takes the
+    /// value.
     pub outcome: Option<bool>,
 }
 
@@ -100,8 +101,8 @@ impl TransactionState {
         }
     }
 
-    /// Ends a transaction that did not get the commit lock. As in MySQL, its metadata locks pass to the next one if autocommit
-    /// is off.
+    /// Ends a transaction that did not get the commit lock. As in MySQL, its metadata locks pass to the next
+    /// one if autocommit is off.
     pub fn pass_on_locks(&mut self, failed: OpenTransaction, settings: &SessionSettings) {
         self.open_implicitly(settings);
         if let Some(next) = &mut self.open {
@@ -127,8 +128,8 @@ impl TransactionState {
         self.locked_tables.is_some() || self.global_read_lock.is_some()
     }
 
-    /// Returns whether the open transaction may belong to a dump. Dump tools lock tables or begin WITH CONSISTENT SNAPSHOT,
-    /// and some leave a connection idle for hours.
+    /// Returns whether the open transaction may belong to a dump. Dump tools lock tables or begin WITH
+    /// CONSISTENT SNAPSHOT, and some leave a connection idle for hours.
     pub fn is_dump(&self) -> bool {
         self.open.as_ref().is_some_and(|open| {
             self.has_locked_tables()
@@ -280,7 +281,8 @@ impl OpenTransaction {
         open
     }
 
-    /// Returns to the invoking statement, which began at `statement_start`, and forgets the program's savepoints.
+    /// Returns to the invoking statement, which began at `statement_start`, and forgets the program's
+    /// savepoints.
     pub fn end_nested_program(&mut self, statement_start: Option<Savepoint>) {
         self.savepoints.clear();
         if let Some((txn, start)) = self.cell.get().zip(statement_start) {
@@ -293,7 +295,8 @@ impl OpenTransaction {
         self.options.start_ts.or_else(|| self.started_transaction()?.try_start_ts())
     }
 
-    /// Charges the writes and locks to the account and the group of the connection's statement, unless the transaction has begun.
+    /// Charges the writes and locks to the account and the group of the connection's statement, unless the
+    /// transaction has begun.
     pub(crate) fn join_group(&mut self, connection: &ConnectionHandle) {
         if self.cell.get().is_none() {
             self.options.memory_budget = connection.group_budget();
@@ -360,8 +363,9 @@ impl OpenTransaction {
         ts.filter(|_| self.isolation == IsolationLevel::RepeatableRead)
     }
 
-    /// Rejects tables that were created, rebuilt or repartitioned after the transaction's snapshot, in which they would
-    /// lack rows. Under READ COMMITTED, a stored function or trigger reads them from a new snapshot instead.
+    /// Rejects tables that were created, rebuilt or repartitioned after the transaction's snapshot, in which
+    /// they would lack rows. Under READ COMMITTED, a stored function or trigger reads them from a new
+    /// snapshot instead.
     ///
     /// # Errors
     ///
@@ -379,9 +383,9 @@ impl OpenTransaction {
         Ok(())
     }
 
-    /// Returns whether a query that [`OpenTransaction::check_readable`] has rejected may run nevertheless. To clients a
-    /// bulk load is an ordinary write, so a table that it has given a new ID is readable if the query locks its rows, or if
-    /// the snapshot has no rows under either ID.
+    /// Returns whether a query that [`OpenTransaction::check_readable`] has rejected may run nevertheless. To
+    /// clients a bulk load is an ordinary write, so a table that it has given a new ID is readable if the
+    /// query locks its rows, or if the snapshot has no rows under either ID.
     ///
     /// # Errors
     ///
@@ -460,8 +464,8 @@ impl OpenTransaction {
 
     /// Returns the schema check that must pass at commit, or `None` if nothing was written.
     ///
-    /// `cancel` interrupts only the commit of a large transaction. A disconnect cancels it too, and a client may close its
-    /// connection without awaiting the result of an ordinary COMMIT.
+    /// `cancel` interrupts only the commit of a large transaction. A disconnect cancels it too, and a client
+    /// may close its connection without awaiting the result of an ordinary COMMIT.
     pub fn gate(
         &self,
         catalog: &Arc<Catalog>,
@@ -635,9 +639,9 @@ impl OpenTransaction {
         position.ok_or_else(|| no_savepoint(name))
     }
 
-    /// Runs `ROLLBACK TO name`. Later savepoints are removed. As in MySQL, a savepoint that precedes every use of
-    /// a table also releases all row locks and the snapshot. Later metadata locks are released then, or if the transaction
-    /// has only read, which `mysqldump --single-transaction` relies on.
+    /// Runs `ROLLBACK TO name`. Later savepoints are removed. As in MySQL, a savepoint that precedes every
+    /// use of a table also releases all row locks and the snapshot. Later metadata locks are released then,
+    /// or if the transaction has only read, which `mysqldump --single-transaction` relies on.
     ///
     /// # Errors
     ///

@@ -108,8 +108,8 @@ pub struct Variable {
 }
 
 impl Variable {
-    /// Returns whether each server has its own global value, because it is a path or a memory size. Addresses are
-    /// read-only.
+    /// Returns whether each server has its own global value, because it is a path or a memory size. Addresses
+    /// are read-only.
     pub fn is_per_node(&self) -> bool {
         const SUFFIXES: [&str; 6] =
             ["_file", "_tmpdir", "_buffer_size", "_mem_size", "_block_size", "_prealloc_size"];
@@ -435,7 +435,8 @@ pub const VARIABLES: &[Variable] = &[
     global("rutile_auto_analyze", Bool, "ON"),
     global("rutile_auto_analyze_min_rows", UInt(1, u64::MAX), "1000"),
     global("rutile_auto_analyze_ratio", Double(0.0, 100.0), "0.5"),
-    // Enables the cluster's binary log. Its oldest files are purged above the total size in bytes; 0 means no limit.
+    // Enables the cluster's binary log. Its oldest files are purged above the total size in bytes; 0 means no
+    // limit.
     global("rutile_binlog", Bool, "OFF"),
     global("rutile_binlog_max_total_size", ANY, "0"),
     // Pushes filters, aggregation and sorting down to the stores. If off, all rows are sent to the SQL
@@ -443,7 +444,8 @@ pub const VARIABLES: &[Variable] = &[
     both("rutile_coprocessor", Bool, "ON"),
     // The record of `rutile migrate cutover`, as JSON.
     global("rutile_cutover", Text, ""),
-    // The memory for the definitions of one database, and of all. 0 derives it from the smallest `memory-limit`.
+    // The memory for the definitions of one database, and of all. 0 derives it from the smallest
+    // `memory-limit`.
     global("rutile_database_definitions_max_bytes", ANY, "0"),
     global("rutile_definitions_max_bytes", ANY, "0"),
     // The number of cores that a large join or aggregation keeps busy in the SQL server, or 0 for all.
@@ -452,7 +454,8 @@ pub const VARIABLES: &[Variable] = &[
     session("rutile_fast_paths", Flags, FastPaths::DEFAULT),
     // Seconds for which old row versions stay readable.
     global("rutile_history_retention", UInt(1, YEAR_SECONDS), "3600"),
-    // Seconds after which an idle transaction is rolled back, because it holds back garbage collection. 0 is no limit.
+    // Seconds after which an idle transaction is rolled back, because it holds back garbage collection. 0 is
+    // no limit.
     both("rutile_idle_transaction_timeout", UInt(0, YEAR_SECONDS), "3600"),
     // Plan baselines: after ANALYZE, a SELECT keeps its plan until the new one is verified to be faster.
     both("rutile_keep_plans", Bool, "ON"),

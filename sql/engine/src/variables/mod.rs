@@ -406,7 +406,8 @@ pub struct SessionVariables {
     pub derived: Arc<SessionSettings>,
 }
 
-/// Decoded values of the session variables that statements read. A cached plan is used only under equal settings.
+/// Decoded values of the session variables that statements read. A cached plan is used only under equal
+/// settings.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SessionSettings {
     /// Settings that affect planning.

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
 
-/// The reasons why a variable that can be set has no effect, each with its variables. One that limits or protects
-/// something belongs here only if something else does that.
+/// The reasons why a variable that can be set has no effect, each with its variables. One that limits or
+/// protects something belongs here only if something else does that.
 const WITHOUT_EFFECT: &[(&str, &str)] = &[
     (
         "Rutile has no such buffer or cache. The [memory quotas](tuning.md#memory-limits) limit statements",
@@ -120,7 +120,8 @@ fn crate_dir() -> PathBuf {
     std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo").into()
 }
 
-/// Appends the code below `path`, without unit tests, the definitions of variables, and lists of one name per line.
+/// Appends the code below `path`, without unit tests, the definitions of variables, and lists of one name per
+/// line.
 fn read_code(path: &Path, code: &mut String) {
     if path.is_dir() {
         path.read_dir().unwrap().for_each(|entry| read_code(&entry.unwrap().path(), code));

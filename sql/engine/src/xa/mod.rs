@@ -1,5 +1,5 @@
-//! The durable part of XA transactions: prepares branches, and commits or rolls them back from any SQL server.
-//! The states of a session's branch are in `crate::transaction::xa`.
+//! The durable part of XA transactions: prepares branches, and commits or rolls them back from any SQL
+//! server. The states of a session's branch are in `crate::transaction::xa`.
 //!
 //! Every step is a compare-and-swap on the branch's record ([`PreparedBranch`]), followed by work that any
 //! number of servers may repeat:
@@ -46,8 +46,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Time for which a statement waits for the other servers to tell whether they use an XID.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Asks whether a session of a server has a branch with the XID of this record key and, if `record` is set, keeps that
-/// prepared branch attached. The answer only makes errors timely: the record decides even if a server does not answer.
+/// Asks whether a session of a server has a branch with the XID of this record key and, if `record` is set,
+/// keeps that prepared branch attached. The answer only makes errors timely: the record decides even if a
+/// server does not answer.
 #[derive(Clone, Serialize, Deserialize)]
 struct HasBranch {
     key: Vec<u8>,
@@ -161,12 +162,13 @@ impl XaManager {
         if self.client().is_on_tikv() { Err(Error::not_supported("XA PREPARE on TiKV")) } else { Ok(()) }
     }
 
-    /// Prepares a branch and ends its KV transaction. The branch is rolled back if it is undecided after `timeout_ms`.
+    /// Prepares a branch and ends its KV transaction. The branch is rolled back if it is undecided after
+    /// `timeout_ms`.
     ///
     /// # Errors
     ///
-    /// Fails if a lock was lost, a table has changed, the XID is a duplicate or the cluster is unavailable. The
-    /// branch is then rolled back, unless the error is `ResultUndetermined`.
+    /// Fails if a lock was lost, a table has changed, the XID is a duplicate or the cluster is unavailable.
+    /// The branch is then rolled back, unless the error is `ResultUndetermined`.
     pub async fn prepare(
         &self,
         xid: &Xid,
@@ -247,7 +249,8 @@ impl XaManager {
     /// # Errors
     ///
     /// Fails with `XaUnknownXid` if another session has decided first, and with `ResultUndetermined` if the
-    /// decision may be recorded but is left to the recovery. After any other error, the branch is still prepared.
+    /// decision may be recorded but is left to the recovery. After any other error, the branch is still
+    /// prepared.
     pub async fn decide(
         &self,
         branch: &mut AttachedBranch,

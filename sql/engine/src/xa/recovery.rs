@@ -1,6 +1,6 @@
-//! The background task that finishes interrupted XA statements and watches for old prepared branches. Only the
-//! transaction manager knows the outcome of a prepared branch, so the task decides none unless an administrator has set
-//! `PREPARED_XA_TIMEOUT`.
+//! The background task that finishes interrupted XA statements and watches for old prepared branches. Only
+//! the transaction manager knows the outcome of a prepared branch, so the task decides none unless an
+//! administrator has set `PREPARED_XA_TIMEOUT`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,8 +15,8 @@ use rutile_error::panic::catch_panic;
 
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// Ratio of the interval to the duration of the previous round. A round slows down with the number of recently
-/// finished branches, whose deleted records it must skip.
+/// Ratio of the interval to the duration of the previous round. A round slows down with the number of
+/// recently finished branches, whose deleted records it must skip.
 const IDLE_RATIO: u32 = 50;
 /// Age at which a prepared branch is logged, and the interval between such messages.
 const WARNING_AGE: Duration = Duration::from_secs(300);
@@ -27,7 +27,8 @@ pub struct Backlog {
     pub count: u64,
     /// Time since the oldest was prepared.
     pub oldest_seconds: u64,
-    /// The time at which the oldest branch with writes was prepared. The others hold neither row locks nor garbage collection.
+    /// The time at which the oldest branch with writes was prepared. The others hold neither row locks nor
+    /// garbage collection.
     pub oldest_writer: Option<Timestamp>,
 }
 

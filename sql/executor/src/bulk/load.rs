@@ -1,9 +1,9 @@
 //! Bulk load into an empty table, bypassing transactions.
 //!
-//! Rows arrive validated and converted, in statement order, and the transaction holds the locks on their parents.
-//! Their row and index pairs are sorted and ingested as SST files into a staging table with an unpublished ID
-//! (see `publish`), which then replaces the table's ID. A table that is still being created, and is invisible to
-//! other sessions, is filled directly.
+//! Rows arrive validated and converted, in statement order, and the transaction holds the locks on their
+//! parents. Their row and index pairs are sorted and ingested as SST files into a staging table with an
+//! unpublished ID (see `publish`), which then replaces the table's ID. A table that is still being created,
+//! and is invisible to other sessions, is filled directly.
 //!
 //! Until ingestion, each value carries its row number as a suffix. This distinguishes rows with the same
 //! unique key (see `duplicates`) and allows all pairs of a skipped row to be dropped.
@@ -41,7 +41,8 @@ const BATCH_ROWS: usize = 4096;
 const BATCH_BYTES: usize = 8 << 20;
 /// Number of key spaces that are ingested concurrently. A key space with a single file uses only one CPU.
 const PARALLEL_KEY_SPACES: usize = 2;
-/// Minimum time for which a load tries to get the table's exclusive lock, before it falls back to a transaction.
+/// Minimum time for which a load tries to get the table's exclusive lock, before it falls back to a
+/// transaction.
 const PUBLISH_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Length of the row number suffix of a value.
 pub(super) const ROW_NUMBER_LEN: usize = 8;
@@ -90,7 +91,8 @@ pub(super) struct KeySpace {
 pub enum LoadOutcome {
     /// All rows were loaded except `skipped` duplicates.
     Done { skipped: u64 },
-    /// Another session has used the table meanwhile. The staged rows must be inserted transactionally instead.
+    /// Another session has used the table meanwhile. The staged rows must be inserted transactionally
+    /// instead.
     Fallback(StagedRows),
 }
 
@@ -139,8 +141,8 @@ impl BulkLoad {
     ///
     /// # Errors
     ///
-    /// Returns `WriteConflict` if the statement must run again with locks. Also fails if a storage request or the creation
-    /// of the staging table fails, or spilling does.
+    /// Returns `WriteConflict` if the statement must run again with locks. Also fails if a storage request or
+    /// the creation of the staging table fails, or spilling does.
     pub async fn begin(
         table: &Arc<TableInfo>,
         eval: &EvalContext,
@@ -161,7 +163,8 @@ impl BulkLoad {
             return Ok(None);
         }
         if publish::has_parents(table, ctx) && ctx.txn.is_first_attempt() {
-            // The transaction would refuse to hand over its writes or to commit, but only after work that is then in vain.
+            // The transaction would refuse to hand over its writes or to commit, but only after work that is
+            // then in vain.
             return Err(Error::WriteConflict {
                 detail: "a bulk load locks the parents of its rows".to_owned(),
             });

@@ -51,7 +51,8 @@ impl Priority {
     }
 }
 
-/// Charges `bytes` of new pairs to the reservation of the buffered ones. Returns false if they must all be spilled instead.
+/// Charges `bytes` of new pairs to the reservation of the buffered ones. Returns false if they must all be
+/// spilled instead.
 #[must_use]
 pub fn try_buffer(reservation: &mut Reservation, bytes: usize, memory: &MemoryTracker) -> bool {
     may_buffer(memory, reservation.bytes(), bytes)

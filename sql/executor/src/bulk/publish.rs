@@ -64,8 +64,8 @@ pub(super) fn has_parents(table: &TableInfo, ctx: &StatementContext) -> bool {
 ///
 /// # Errors
 ///
-/// Returns `QueryInterrupted` if cancelled, `LockLost` or `SchemaChanged` if the exclusive lock was lost, or an error of
-/// [`end_transaction`].
+/// Returns `QueryInterrupted` if cancelled, `LockLost` or `SchemaChanged` if the exclusive lock was lost, or
+/// an error of [`end_transaction`].
 pub async fn replace(
     table: &TableInfo,
     staging: &TableInfo,
@@ -109,8 +109,8 @@ fn database_if_unchanged<'a>(table: &TableInfo, schema: &'a InfoSchema) -> Optio
     (current.version == table.version).then_some(&**database)
 }
 
-/// Takes the table's exclusive lock with short requests that make no other statement fail. Returns `None` if the table
-/// changes, or stays in use for longer than `timeout`.
+/// Takes the table's exclusive lock with short requests that make no other statement fail. Returns `None` if
+/// the table changes, or stays in use for longer than `timeout`.
 async fn lock_exclusively(
     table: &TableInfo,
     timeout: Duration,
@@ -136,8 +136,8 @@ async fn lock_exclusively(
     }
 }
 
-/// Validates and releases the statement's locks on the source of its rows and on their parents. No session can use
-/// the loaded table at this point, so the release is not noticeable before the rows are visible.
+/// Validates and releases the statement's locks on the source of its rows and on their parents. No session
+/// can use the loaded table at this point, so the release is not noticeable before the rows are visible.
 ///
 /// # Errors
 ///

@@ -14,7 +14,8 @@ use rutile_error::{Error, Result};
 
 /// Approximate size of the blocks in which runs are written and read.
 const BLOCK_BYTES: usize = 256 << 10;
-/// Number of runs at which the smaller half of them is merged. The final merge holds a block and a file for each.
+/// Number of runs at which the smaller half of them is merged. The final merge holds a block and a file for
+/// each.
 const RUNS_MAX: usize = 128;
 /// Number of pairs that a merge produces between two checks for its turn.
 const PAIRS_PER_PACE: usize = 1024;
@@ -184,7 +185,8 @@ fn write_run(sources: Vec<SortedSource>, prefix_len: usize) -> Result<Arc<Run>> 
     writer.finish().map(Arc::new).map_err(Error::spill)
 }
 
-/// Merges the in-memory chunks among `sources` into one run, and returns all runs, which are fewer than [`RUNS_MAX`].
+/// Merges the in-memory chunks among `sources` into one run, and returns all runs, which are fewer than
+/// [`RUNS_MAX`].
 pub(super) fn spill(sources: Vec<SortedSource>, prefix_len: usize) -> Result<Vec<SortedSource>> {
     let mut chunks = Vec::new();
     let mut runs = Vec::new();
@@ -203,7 +205,8 @@ pub(super) fn spill(sources: Vec<SortedSource>, prefix_len: usize) -> Result<Vec
     Ok(runs.into_iter().map(SortedSource::OnDisk).collect())
 }
 
-/// The pairs of several sources in key order, including duplicates. On a [paced](cpu::paced) thread, it waits for its turns.
+/// The pairs of several sources in key order, including duplicates. On a [paced](cpu::paced) thread, it waits
+/// for its turns.
 pub struct MergeIterator {
     merge: Merge<SourceCursor>,
     /// See [`MergeIterator::bytes`].

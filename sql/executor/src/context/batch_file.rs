@@ -1,4 +1,5 @@
-//! A spill file of record batches. Row buffers, the partitions of hash joins and windows all spill through it.
+//! A spill file of record batches. Row buffers, the partitions of hash joins and windows all spill through
+//! it.
 //!
 //! Each batch is stored as its length in bytes, followed by an Arrow IPC stream.
 
@@ -13,8 +14,8 @@ use rutile_error::{Error, Result};
 /// Size of the length that precedes a batch in the file. The length includes these bytes.
 const LENGTH_BYTES: usize = size_of::<u64>();
 
-/// A sequence of batches on disk. The file is created for the first batch, and is deleted when this value and all
-/// its readers have been dropped.
+/// A sequence of batches on disk. The file is created for the first batch, and is deleted when this value and
+/// all its readers have been dropped.
 #[derive(Default)]
 pub(crate) struct BatchFile {
     file: Option<Arc<SpillFile>>,

@@ -1,11 +1,11 @@
 //! The transfer of a client's file to LOAD DATA LOCAL.
 //!
-//! A client sends its file only once, but a statement restarts after a write conflict, a lock wait or a schema
-//! change. The bytes are therefore spooled as they are read. A later attempt replays the spool and then
-//! continues with the rest of the transfer, so the statement can be retried like any other.
+//! A client sends its file only once, but a statement restarts after a write conflict, a lock wait or a
+//! schema change. The bytes are therefore spooled as they are read. A later attempt replays the spool and
+//! then continues with the rest of the transfer, so the statement can be retried like any other.
 //!
-//! The file ends only with the client's empty packet. A transfer that stops in any other way is an error, so a
-//! partial file is never committed.
+//! The file ends only with the client's empty packet. A transfer that stops in any other way is an error, so
+//! a partial file is never committed.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! The queue for working memory. Spilling cannot reduce a statement below its minimum share, so only as many large
-//! statements run at once as the budget has such minimums. The others wait, first in, first out, while they hold little.
+//! The queue for working memory. Spilling cannot reduce a statement below its minimum share, so only as many
+//! large statements run at once as the budget has such minimums. The others wait, first in, first out, while
+//! they hold little.
 //!
 //! The queue is never part of a deadlock: a statement needs only one slot for all its operators, and a
 //! statement that may hold or request locks neither waits nor takes a slot.
@@ -18,7 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The minimum shares per slot: three for buffered rows and their merge, and one for the part of the budget that is not shared.
+/// The minimum shares per slot: three for buffered rows and their merge, and one for the part of the budget
+/// that is not shared.
 const SHARES_PER_SLOT: usize = 4;
 /// The minimum interval between two waiting statements that proceed without a slot. It gives the first
 /// statement time to take its memory.
@@ -46,7 +48,8 @@ impl MemoryQueue {
         MemoryQueue::with_slots(slots, budget, None)
     }
 
-    /// Creates the queue of an account with this budget. Its statements can take three quarters of this queue's slots.
+    /// Creates the queue of an account with this budget. Its statements can take three quarters of this
+    /// queue's slots.
     #[must_use]
     pub fn for_account(&self, budget: &Arc<MemoryBudget>) -> MemoryQueue {
         MemoryQueue::with_slots(self.0.count * 3 / 4, budget, Some(self.clone()))
@@ -67,7 +70,8 @@ impl MemoryQueue {
         self.0.free.available_permits() == 0 || self.0.parent.as_ref().is_some_and(MemoryQueue::is_full)
     }
 
-    /// Waits for a slot of this queue and then of its parent. A statement that bypasses the first takes neither.
+    /// Waits for a slot of this queue and then of its parent. A statement that bypasses the first takes
+    /// neither.
     async fn wait(self, stage: Arc<ExecutionStage>) -> Arc<[OwnedSemaphorePermit]> {
         let _stage = stage.enter("waiting for memory");
         let mut permits = Vec::new();
@@ -92,8 +96,8 @@ impl MemoryQueue {
         }
     }
 
-    /// Lets one statement per interval pass while half of the shared memory is spare. The slots are then held by statements
-    /// that need little, and that may wait for their clients for hours.
+    /// Lets one statement per interval pass while half of the shared memory is spare. The slots are then held
+    /// by statements that need little, and that may wait for their clients for hours.
     fn try_bypass(&self) -> bool {
         let budget = &self.0.budget;
         let spare_bytes = MemoryTracker::with_budget(budget, usize::MAX).spare_bytes();
@@ -107,8 +111,8 @@ impl MemoryQueue {
     }
 }
 
-/// A statement's slot, or its place in the queue. Dropping it gives up either. The request is shared, so that an operator
-/// that is no longer polled cannot block the statement's other operators.
+/// A statement's slot, or its place in the queue. Dropping it gives up either. The request is shared, so that
+/// an operator that is no longer polled cannot block the statement's other operators.
 #[derive(Default)]
 pub(crate) struct MemorySlot(OnceLock<Shared<BoxFuture<'static, Arc<[OwnedSemaphorePermit]>>>>);
 

@@ -95,7 +95,8 @@ pub struct StatementContext {
     /// Memory quota of the statement. Any allocation that grows with the data must be charged here first and
     /// its `Reservation` held while the allocation lives.
     pub memory: Arc<MemoryTracker>,
-    /// The queue in which the statement waits for working memory. `None` if it must not wait, as when its session holds locks.
+    /// The queue in which the statement waits for working memory. `None` if it must not wait, as when its
+    /// session holds locks.
     pub memory_queue: Option<MemoryQueue>,
     /// Session variables that affect execution.
     pub settings: ExecutionSettings,
@@ -110,7 +111,8 @@ pub struct StatementContext {
     pub definitions: OnceLock<TransactionSchema>,
     /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
     pub rules: OnceLock<TableRules>,
-    /// The words of the session's stopword table, if it has one and the statement may create a FULLTEXT index.
+    /// The words of the session's stopword table, if it has one and the statement may create a FULLTEXT
+    /// index.
     pub stopwords: OnceLock<rutile_expr::fulltext::Stopwords>,
     /// In a stored program, the declared types of the variables that the parameters stand for.
     pub variable_types: Option<Arc<[FieldType]>>,
@@ -400,8 +402,8 @@ impl StatementContext {
         let _ = self.definitions.set(tables);
     }
 
-    /// Lets the transaction spill its writes and locks to disk if they take too much memory. They are not charged to the
-    /// statement, so it must call this between its chunks.
+    /// Lets the transaction spill its writes and locks to disk if they take too much memory. They are not
+    /// charged to the statement, so it must call this between its chunks.
     ///
     /// # Errors
     ///

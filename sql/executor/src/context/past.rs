@@ -24,7 +24,8 @@ pub struct PastReads {
     pub times: Mutex<Vec<Arc<PastTime>>>,
     /// The expression for whose time the last planning has failed.
     pub missing: Mutex<Option<Box<Expr>>>,
-    /// The tables whose past data the statement reads. They must not have been purged by the time it succeeds.
+    /// The tables whose past data the statement reads. They must not have been purged by the time it
+    /// succeeds.
     pub tables: OnceLock<Vec<Arc<TableInfo>>>,
 }
 

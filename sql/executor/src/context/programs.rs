@@ -17,8 +17,8 @@ pub trait Programs: Send + Sync {
         warnings: &'a Warnings,
     ) -> BoxFuture<'a, Result<Datum>>;
 
-    /// Runs a table's triggers for one occasion. `old` and `new` are whole rows, or empty if the event has none.
-    /// BEFORE triggers may change `new`. Returns the offsets of the columns that they assign.
+    /// Runs a table's triggers for one occasion. `old` and `new` are whole rows, or empty if the event has
+    /// none. BEFORE triggers may change `new`. Returns the offsets of the columns that they assign.
     fn fire<'a>(
         &'a self,
         table: &'a TableInfo,

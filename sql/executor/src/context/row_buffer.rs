@@ -1,4 +1,5 @@
-//! Buffered rows of any size, like MySQL's internal temporary tables. Materialized CTEs and cursors keep their rows here.
+//! Buffered rows of any size, like MySQL's internal temporary tables. Materialized CTEs and cursors keep
+//! their rows here.
 //!
 //! The first batches stay in memory. All later batches are appended to a spill file.
 
@@ -116,7 +117,8 @@ pub struct RowCursor {
 }
 
 impl RowCursor {
-    /// Returns a batch and the positions of the next rows in it, at most `rows_max`. Returns `None` at the end.
+    /// Returns a batch and the positions of the next rows in it, at most `rows_max`. Returns `None` at the
+    /// end.
     ///
     /// # Errors
     ///

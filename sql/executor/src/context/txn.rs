@@ -38,9 +38,11 @@ impl IsolationLevel {
     }
 }
 
-/// The state that a statement shares with its stored functions and triggers, which InnoDB treats as part of it.
+/// The state that a statement shares with its stored functions and triggers, which InnoDB treats as part of
+/// it.
 pub struct SharedReads {
-    /// The lock on the tables that the outermost statement only reads. Its programs take no stronger one implicitly.
+    /// The lock on the tables that the outermost statement only reads. Its programs take no stronger one
+    /// implicitly.
     implicit_lock: Option<LockClause>,
     /// The snapshot under READ COMMITTED, once a plain read has taken it.
     snapshot_ts: Mutex<Option<Timestamp>>,
@@ -140,8 +142,8 @@ impl StatementTxn {
         self
     }
 
-    /// Prepares for running stored functions and triggers. `implicit_lock` is the statement's lock on the tables that
-    /// it only reads, which has no effect if the statement itself belongs to such a program.
+    /// Prepares for running stored functions and triggers. `implicit_lock` is the statement's lock on the
+    /// tables that it only reads, which has no effect if the statement itself belongs to such a program.
     pub fn share_reads(&mut self, implicit_lock: Option<LockClause>) {
         self.shared
             .get_or_insert_with(|| Arc::new(SharedReads { implicit_lock, snapshot_ts: Mutex::new(None) }));
@@ -241,7 +243,8 @@ impl StatementTxn {
         self
     }
 
-    /// Sets whether a lazy autocommit statement may read its first key while it waits for its start timestamp.
+    /// Sets whether a lazy autocommit statement may read its first key while it waits for its start
+    /// timestamp.
     #[must_use]
     pub fn reading_early(mut self, is_allowed: bool) -> StatementTxn {
         self.options.disables_early_read = !is_allowed;
@@ -272,8 +275,8 @@ impl StatementTxn {
         self.isolation
     }
 
-    /// Returns whether locking reads keep the gaps and non-matching rows that they examine locked. An optimistic
-    /// transaction conflicts only on the rows that it uses, unless it is SERIALIZABLE.
+    /// Returns whether locking reads keep the gaps and non-matching rows that they examine locked. An
+    /// optimistic transaction conflicts only on the rows that it uses, unless it is SERIALIZABLE.
     pub fn locks_gaps(&self) -> bool {
         match self.isolation {
             IsolationLevel::ReadCommitted => false,
@@ -334,8 +337,8 @@ impl StatementTxn {
         if table.is_temporary() { self.get_or_begin().await } else { self.transaction().await }
     }
 
-    /// Returns the transaction for a locking read of `table`. Shared locks are allowed in a READ ONLY transaction
-    /// on current data.
+    /// Returns the transaction for a locking read of `table`. Shared locks are allowed in a READ ONLY
+    /// transaction on current data.
     ///
     /// # Errors
     ///
@@ -357,7 +360,8 @@ impl StatementTxn {
         Box::pin(self.txn.get_or_try_init(begin)).await
     }
 
-    /// Begins the transaction of an autocommit statement, but leaves its start timestamp to the first step that needs it.
+    /// Begins the transaction of an autocommit statement, but leaves its start timestamp to the first step
+    /// that needs it.
     ///
     /// # Errors
     ///
@@ -370,8 +374,8 @@ impl StatementTxn {
         Ok(())
     }
 
-    /// Returns the transaction if it has begun and may get its start timestamp early, because that does not fix the
-    /// snapshot of later statements.
+    /// Returns the transaction if it has begun and may get its start timestamp early, because that does not
+    /// fix the snapshot of later statements.
     pub fn startable(&self) -> Option<&Transaction> {
         self.txn.get().filter(|_| !self.explicit || self.is_pessimistic())
     }
@@ -416,8 +420,9 @@ impl StatementTxn {
         Ok(view.await?.clone())
     }
 
-    /// Returns the timestamp of a plain read under READ COMMITTED. A statement and its programs share one, until the
-    /// transaction may have written on top of newer rows, whose index entries the older snapshot lacks.
+    /// Returns the timestamp of a plain read under READ COMMITTED. A statement and its programs share one,
+    /// until the transaction may have written on top of newer rows, whose index entries the older snapshot
+    /// lacks.
     async fn read_committed_ts(&self, txn: &Transaction) -> Result<Timestamp> {
         let Some(shared) = &self.shared else { return Ok(self.client.timestamp().await?) };
         let is_usable = |ts: &Timestamp| !txn.is_dirty() || txn.locker().newest_commit_ts() <= *ts;
@@ -432,8 +437,8 @@ impl StatementTxn {
         Ok(ts)
     }
 
-    /// Returns a view of the data that is committed now, overlaid with the transaction's writes. It shows which
-    /// rows a locking read will find, but locks nothing.
+    /// Returns a view of the data that is committed now, overlaid with the transaction's writes. It shows
+    /// which rows a locking read will find, but locks nothing.
     ///
     /// # Errors
     ///

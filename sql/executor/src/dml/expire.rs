@@ -1,10 +1,12 @@
 //! Row expiry: finding the expired rows of a table, and deleting them.
 //!
-//! Invariant: a row is deleted only by a transaction that holds its exclusive lock and the table's current definition,
-//! and has found the locked value expired under that definition. The result of a scan is only a hint.
+//! Invariant: a row is deleted only by a transaction that holds its exclusive lock and the table's current
+//! definition, and has found the locked value expired under that definition. The result of a scan is only a
+//! hint.
 //!
-//! Rows and indexes hold the value of a virtual column that the writing session computed, possibly in another time zone.
-//! That value is never used: the scan and the deletion both compute the column again ([`VirtualTime`]).
+//! Rows and indexes hold the value of a virtual column that the writing session computed, possibly in another
+//! time zone. That value is never used: the scan and the deletion both compute the column again
+//! ([`VirtualTime`]).
 
 use std::sync::Arc;
 
@@ -53,7 +55,8 @@ pub struct VirtualTime {
 }
 
 impl VirtualTime {
-    /// Returns `None` unless the table's TTL column is virtual. `generated` are the table's generated columns.
+    /// Returns `None` unless the table's TTL column is virtual. `generated` are the table's generated
+    /// columns.
     pub fn new(
         eval: &Arc<EvalContext>,
         table: &TableInfo,
@@ -85,8 +88,8 @@ pub fn key_after(key: &[u8]) -> Vec<u8> {
     KeyRange::point(key).end.to_vec()
 }
 
-/// Scans a bounded part of a table from `cursor` on, with low priority, for the rows that are older than `cutoff`.
-/// `virtual_time` is required if the TTL column is virtual.
+/// Scans a bounded part of a table from `cursor` on, with low priority, for the rows that are older than
+/// `cutoff`. `virtual_time` is required if the TTL column is virtual.
 ///
 /// # Errors
 ///
@@ -224,12 +227,13 @@ fn decode_page(page: Bytes, ty: &FieldType, rows: &mut Vec<(Vec<u8>, Datum)>) ->
     Ok(())
 }
 
-/// Deletes those of `rows` that are not locked and are still expired, without waiting for any lock. No triggers fire.
+/// Deletes those of `rows` that are not locked and are still expired, without waiting for any lock. No
+/// triggers fire.
 ///
 /// # Errors
 ///
-/// Returns `SchemaChanged` if the table or the time zone has changed since the scan, `TtlOnParentTable` if a foreign key refers to it,
-/// and `LockNowait` if an index entry is locked.
+/// Returns `SchemaChanged` if the table or the time zone has changed since the scan, `TtlOnParentTable` if a
+/// foreign key refers to it, and `LockNowait` if an index entry is locked.
 pub(super) async fn delete(table: &TableInfo, rows: &ExpiredRows, ctx: &ExecContext) -> Result<()> {
     let is_unchanged =
         (table.id, table.version) == (rows.table, rows.version) && ctx.eval.time_zone == rows.time_zone;

@@ -1,4 +1,5 @@
-//! `LOAD {DATA | XML} [LOCAL] INFILE`: inserts the lines of a text file, or the elements of an XML file, as rows.
+//! `LOAD {DATA | XML} [LOCAL] INFILE`: inserts the lines of a text file, or the elements of an XML file, as
+//! rows.
 
 use bytes::Bytes;
 use rutile_error::{Error, Result};

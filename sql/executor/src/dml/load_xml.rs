@@ -6,9 +6,9 @@
 //! <row a="1"/>    <row><a>1</a></row>    <row><field name="a">1</field></row>
 //! ```
 //!
-//! A row also has the fields of the elements around it. As in MySQL, the file need not be well-formed, an empty field
-//! counts as missing, and only the five predefined entities are decoded. The parser of `ExtractValue` does not
-//! serve here, because it needs a whole, well-formed document in UTF-8.
+//! A row also has the fields of the elements around it. As in MySQL, the file need not be well-formed, an
+//! empty field counts as missing, and only the five predefined entities are decoded. The parser of
+//! `ExtractValue` does not serve here, because it needs a whole, well-formed document in UTF-8.
 
 use super::load_lines::{Field, ParsedLine};
 
@@ -28,7 +28,8 @@ pub struct XmlRowReader {
 }
 
 impl XmlRowReader {
-    /// Creates a reader of the fields with these names. `row_tag` is the row element's start tag, such as `<row>`.
+    /// Creates a reader of the fields with these names. `row_tag` is the row element's start tag, such as
+    /// `<row>`.
     pub fn new(row_tag: &[u8], names: Vec<Vec<u8>>) -> XmlRowReader {
         let row_name = row_tag.get(1..row_tag.len().saturating_sub(1)).unwrap_or_default().to_vec();
         let fields = names.into_iter().map(|name| ScopedField { name, values: Vec::new() }).collect();
@@ -48,7 +49,8 @@ impl XmlRowReader {
         self.buffer.len() + self.rows.content.len() + self.rows.value_bytes
     }
 
-    /// Returns the next row, or `None` if more input is needed or the file has ended. A missing field is NULL.
+    /// Returns the next row, or `None` if more input is needed or the file has ended. A missing field is
+    /// NULL.
     pub fn next_row(&mut self, at_end: bool) -> Option<ParsedLine> {
         loop {
             let rest = &self.buffer[self.position..];

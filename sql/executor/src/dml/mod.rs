@@ -25,8 +25,8 @@ use crate::operator::ExecContext;
 use crate::operator::subquery::subquery_value;
 use crate::writer::is_row_error;
 
-/// Returns the outcome of a statement with this result. Before it reports a row's error, it takes the deferred locks
-/// of the earlier rows, because InnoDB would have waited for these locks first.
+/// Returns the outcome of a statement with this result. Before it reports a row's error, it takes the
+/// deferred locks of the earlier rows, because InnoDB would have waited for these locks first.
 pub(crate) async fn finish(result: Result<()>, ctx: &StatementContext) -> Result<Output> {
     if result.as_ref().is_err_and(is_row_error)
         && let Some(txn) = ctx.txn.active_transaction()
@@ -97,8 +97,8 @@ pub fn convert_assigned(
     constraint::check_null(eval, value, slot, false, ignore)
 }
 
-/// Converts a value that is assigned to a column of an existing row of `table`. A NULL is left for a BEFORE UPDATE
-/// trigger to replace.
+/// Converts a value that is assigned to a column of an existing row of `table`. A NULL is left for a BEFORE
+/// UPDATE trigger to replace.
 fn convert_updated(
     eval: &EvalContext,
     table: &TableInfo,
@@ -115,8 +115,8 @@ fn convert_updated(
     }
 }
 
-/// Fires the BEFORE UPDATE triggers for a row, and then checks its NOT NULL columns. Returns the offsets of the columns
-/// that the triggers assign.
+/// Fires the BEFORE UPDATE triggers for a row, and then checks its NOT NULL columns. Returns the offsets of
+/// the columns that the triggers assign.
 async fn before_update(
     ctx: &StatementContext,
     eval: &EvalContext,

@@ -1,9 +1,9 @@
 //! The rows that a DML statement reads, in chunks.
 //!
-//! InnoDB finishes each row before it locks the next, so a statement that waits or fails holds no later row. To
-//! behave the same with whole pages, a page of a single table is written tentatively, without waiting. If that
-//! fails, its writes are undone, the locks after its first row are released, and the statement continues with
-//! that row alone.
+//! InnoDB finishes each row before it locks the next, so a statement that waits or fails holds no later row.
+//! To behave the same with whole pages, a page of a single table is written tentatively, without waiting. If
+//! that fails, its writes are undone, the locks after its first row are released, and the statement continues
+//! with that row alone.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -98,8 +98,8 @@ impl<'p> RowSource<'p> {
         }
     }
 
-    /// Ends the current chunk, whose writes had this result. Returns false if they were undone, in which case its
-    /// rows will be returned again.
+    /// Ends the current chunk, whose writes had this result. Returns false if they were undone, in which case
+    /// its rows will be returned again.
     ///
     /// # Errors
     ///
@@ -126,8 +126,8 @@ struct RowChunks {
     batches: RowStream,
     schema: SchemaRef,
     ctx: ExecContext,
-    /// Rows that were read but not returned yet. They are at most a chunk and a batch, and are not charged, like any batch
-    /// between two operators.
+    /// Rows that were read but not returned yet. They are at most a chunk and a batch, and are not charged,
+    /// like any batch between two operators.
     rows: VecDeque<Row>,
     ended: bool,
     /// Number of rows to collect before returning a chunk.
@@ -135,7 +135,8 @@ struct RowChunks {
 }
 
 impl RowChunks {
-    /// Opens a plan. If `reads_ahead` is false, each batch of a locking read is returned as soon as it arrives.
+    /// Opens a plan. If `reads_ahead` is false, each batch of a locking read is returned as soon as it
+    /// arrives.
     fn open(plan: &PhysicalPlan, reads_ahead: bool, ctx: &ExecContext) -> Result<RowChunks> {
         let is_paced = !reads_ahead && ctx.statement.txn.is_pessimistic() && plan.locks_rows();
         Ok(RowChunks {
@@ -300,8 +301,8 @@ fn truncate_warnings(warnings: &Warnings, count: u64) {
     warnings.add_count(count - warnings.count());
 }
 
-/// Returns whether a plan's conditions may read user variables that the statement assigns for the rows that it
-/// has returned so far. Such a plan must not be read ahead.
+/// Returns whether a plan's conditions may read user variables that the statement assigns for the rows that
+/// it has returned so far. Such a plan must not be read ahead.
 fn filters_by_variables(plan: &PhysicalPlan) -> bool {
     match &plan.node {
         PhysicalNode::Filter { predicates, .. } => {

@@ -1,6 +1,7 @@
 //! Fires the triggers of a table for the change of one row.
 //!
-//! A statement writes a table with triggers row by row, so that each trigger sees exactly the earlier rows' changes.
+//! A statement writes a table with triggers row by row, so that each trigger sees exactly the earlier rows'
+//! changes.
 
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{TriggerEvent, TriggerTiming};

@@ -82,7 +82,8 @@ fn may_change_entries(plan: &UpdatePlan) -> bool {
     })
 }
 
-/// Locks a row that is addressed by key together with the keys that depend on it, if its value can be guessed.
+/// Locks a row that is addressed by key together with the keys that depend on it, if its value can be
+/// guessed.
 async fn lock_predicted(
     plan: &UpdatePlan,
     get: &PointGet,
@@ -142,8 +143,8 @@ struct WriteOptions {
     is_single_row: bool,
 }
 
-/// Returns whether MySQL locks all rows before it changes any: if the statement has an order, or assigns a column
-/// of the key by which `reader` scans a table.
+/// Returns whether MySQL locks all rows before it changes any: if the statement has an order, or assigns a
+/// column of the key by which `reader` scans a table.
 fn reads_all_first(plan: &UpdatePlan, reader: &PhysicalPlan) -> bool {
     let (access, index) = match &reader.node {
         PhysicalNode::TableReader(scan) if scan.keep_order => return true,
@@ -179,8 +180,8 @@ async fn update_one_by_one(
     Ok(())
 }
 
-/// Computes and writes the new rows of a chunk. They can be far larger than the rows that were read, so they are written
-/// in parts if necessary.
+/// Computes and writes the new rows of a chunk. They can be far larger than the rows that were read, so they
+/// are written in parts if necessary.
 async fn update_chunk(
     plan: &UpdatePlan,
     ctx: &ExecContext,
@@ -329,8 +330,8 @@ async fn check_views(
     Ok(true)
 }
 
-/// Builds the change for one target row, or returns `None` if the row is unchanged. The target's values are moved out
-/// of the reader's row and its changed copy, unless a view's check option may still read them.
+/// Builds the change for one target row, or returns `None` if the row is unchanged. The target's values are
+/// moved out of the reader's row and its changed copy, unless a view's check option may still read them.
 fn build_change(
     plan: &UpdatePlan,
     ctx: &StatementContext,

@@ -18,8 +18,8 @@ use rutile_error::Error;
 const TIME_SLICE: Duration = Duration::from_millis(5);
 
 thread_local! {
-    /// When a statement last yielded on this thread. Nested statements are polled through one another, so if each
-    /// yielded whenever its own slice expired, the innermost of a deep stack would never run.
+    /// When a statement last yielded on this thread. Nested statements are polled through one another, so if
+    /// each yielded whenever its own slice expired, the innermost of a deep stack would never run.
     static LAST_YIELD: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
@@ -65,13 +65,15 @@ pub(crate) fn with_yielding(mut rows: RowStream, ctx: &ExecContext) -> RowStream
     // A pending stream may be in the middle of a request that holds latches, so it must not wait for a turn.
     let mut is_between_batches = true;
     futures::stream::poll_fn(move |cx| {
-        // An operator may drop its context with its input, but needs the slot until it has produced its output.
+        // An operator may drop its context with its input, but needs the slot until it has produced its
+        // output.
         let _ = &memory_slot;
         if is_between_batches && cpu::poll_turn(cx).is_pending() {
             return Poll::Pending;
         }
         if slice.is_expired() {
-            // Unlike a plain wake-up, this lets the worker poll its sockets and timers before it resumes the statement.
+            // Unlike a plain wake-up, this lets the worker poll its sockets and timers before it resumes the
+            // statement.
             let _ = pin!(tokio::task::yield_now()).poll(cx);
             return Poll::Pending;
         }

@@ -2,10 +2,10 @@
 //!
 //! For snapshot reads, the number is a hint: it sets the size of the first batch, and later batches grow.
 //!
-//! A locking scan locks every row that it returns, so it must not run ahead of its consumer as other scans do.
-//! Operators that stream their input pass the demand down in the [`ExecContext`]; those that consume their whole
-//! input first remove it. A join that locks both of its inputs also paces its outer input without a LIMIT, so that
-//! it holds no later outer row while it waits for an inner one.
+//! A locking scan locks every row that it returns, so it must not run ahead of its consumer as other scans
+//! do. Operators that stream their input pass the demand down in the [`ExecContext`]; those that consume
+//! their whole input first remove it. A join that locks both of its inputs also paces its outer input without
+//! a LIMIT, so that it holds no later outer row while it waits for an inner one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,8 +19,8 @@ use crate::operator;
 use rutile_error::Result;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 
-/// Number of rows into which a join is assumed to expand one input row at most. Up to this demand, its input is
-/// read one row at a time.
+/// Number of rows into which a join is assumed to expand one input row at most. Up to this demand, its input
+/// is read one row at a time.
 const FAN_OUT_MAX: usize = 64;
 /// A scan may run ahead by one row for this many that the operators above it have discarded, which bounds the
 /// number of requests below a very selective join.
@@ -60,7 +60,8 @@ impl ExecContext {
         self.demand.is_some() || self.rows_wanted.is_some()
     }
 
-    /// Returns the number of rows that a reader will probably have to produce, not counting those it may skip.
+    /// Returns the number of rows that a reader will probably have to produce, not counting those it may
+    /// skip.
     pub(crate) fn first_batch_rows(&self) -> Option<usize> {
         let skipped = self.offset.as_ref().map_or(0, Offset::rows_left);
         self.rows_wanted.map(|rows| rows.saturating_sub(skipped).max(1))
@@ -73,8 +74,9 @@ impl ExecContext {
         ExecContext { demand: Some(self.demand.clone().unwrap_or_else(unlimited)), ..self.clone() }
     }
 
-    /// Returns the context for an input whose consumer does not wait for a lock or fail at a row between two batches,
-    /// unless it first releases the batch. Such an input may lock several ranges at once if it is a plain scan.
+    /// Returns the context for an input whose consumer does not wait for a lock or fail at a row between two
+    /// batches, unless it first releases the batch. Such an input may lock several ranges at once if it is a
+    /// plain scan.
     pub(crate) fn combining_ranges(&self, input: &PhysicalPlan) -> ExecContext {
         ExecContext { combines_ranges: self.may_lock() && is_plain_scan(input), ..self.clone() }
     }
@@ -128,8 +130,8 @@ pub(crate) fn open(plan: &PhysicalPlan, rows: usize, ctx: &ExecContext) -> Resul
     Ok(counted.boxed())
 }
 
-/// Returns whether an operator reads all of its input, however few of its own rows are needed. An aggregate decides
-/// that itself.
+/// Returns whether an operator reads all of its input, however few of its own rows are needed. An aggregate
+/// decides that itself.
 pub(super) fn ends_at(node: &PhysicalNode) -> bool {
     matches!(
         node,

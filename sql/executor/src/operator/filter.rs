@@ -30,7 +30,8 @@ pub fn select(input: &RecordBatch, positions: &[usize], schema: &SchemaRef) -> R
     )
 }
 
-/// Returns whether a column is selected more than once. Its consumer then makes copies, which must be charged.
+/// Returns whether a column is selected more than once. Its consumer then makes copies, which must be
+/// charged.
 pub(super) fn repeats_column(positions: &[usize]) -> bool {
     positions.iter().enumerate().any(|(index, position)| positions[..index].contains(position))
 }
@@ -55,7 +56,8 @@ pub(super) fn project_all(
         let exprs = Arc::clone(&exprs);
         let schema = Arc::clone(&schema);
         let eval = Arc::clone(&eval);
-        // A large result stays charged until the next is requested, because its consumer may be a stalled client.
+        // A large result stays charged until the next is requested, because its consumer may be a stalled
+        // client.
         let held = Cell::new(None);
         compute_in_slices_of(rows_max, batch, move |part| {
             held.set(None);
@@ -125,8 +127,8 @@ fn compute_in_slices_of(
     })
 }
 
-/// Returns a copy of the row of `input` at each of `positions`, followed by the next row of `appended`. The copies are made
-/// batch by batch, so that a wide row can be repeated any number of times.
+/// Returns a copy of the row of `input` at each of `positions`, followed by the next row of `appended`. The
+/// copies are made batch by batch, so that a wide row can be repeated any number of times.
 pub(super) fn append_to_copies(
     input: RecordBatch,
     positions: Vec<u32>,

@@ -53,9 +53,9 @@ fn rows(value: &Datum) -> Result<usize> {
     Ok(usize::try_from(number).unwrap_or(usize::MAX))
 }
 
-/// The rows of an OFFSET that remain to be skipped. A reader may skip some without decoding them or looking them up, and
-/// an index join without joining them. Each does so only before it returns its first batch. The LIMIT operator discards
-/// the rest.
+/// The rows of an OFFSET that remain to be skipped. A reader may skip some without decoding them or looking
+/// them up, and an index join without joining them. Each does so only before it returns its first batch. The
+/// LIMIT operator discards the rest.
 #[derive(Clone)]
 pub(crate) struct Offset(Arc<AtomicUsize>);
 
@@ -111,8 +111,8 @@ pub(crate) fn open(input: &PhysicalPlan, clause: &LimitClause, ctx: &ExecContext
     Ok(futures::stream::once(rows).try_flatten().boxed())
 }
 
-/// Returns whether a plan may be opened with an [`Offset`]: it leads to a reader or a join that can skip rows, through
-/// operators that neither filter nor reorder them.
+/// Returns whether a plan may be opened with an [`Offset`]: it leads to a reader or a join that can skip
+/// rows, through operators that neither filter nor reorder them.
 pub(crate) fn takes_offset(plan: &PhysicalPlan) -> bool {
     if plan.access().is_some_and(|access| access.lock.is_some()) {
         return false;

@@ -38,7 +38,8 @@ impl ExecContext {
     }
 }
 
-/// Wraps the input of an operator that can spill, so that it stops growing while the statement waits for a slot.
+/// Wraps the input of an operator that can spill, so that it stops growing while the statement waits for a
+/// slot.
 pub(super) fn with_waiting(rows: RowStream, ctx: &ExecContext) -> RowStream {
     let ctx = Arc::new(ctx.clone());
     rows.and_then(move |batch| {

@@ -1,10 +1,10 @@
-//! Parallel execution: an operator cuts its input into *morsels*, and tasks of the runtime, the *jobs*, process several of
-//! them at once. See Leis et al., "Morsel-Driven Parallelism" (2014).
+//! Parallel execution: an operator cuts its input into *morsels*, and tasks of the runtime, the *jobs*,
+//! process several of them at once. See Leis et al., "Morsel-Driven Parallelism" (2014).
 //!
-//! - Only the statement's own task reads the input. It delivers the rows, warnings and errors of the morsels in their order,
-//!   so the result depends neither on timing nor on the number of cores.
-//! - A job has no effect until it is delivered. If memory runs short, it is abandoned, and the statement's task processes
-//!   its morsel and all later ones.
+//! - Only the statement's own task reads the input. It delivers the rows, warnings and errors of the morsels
+//!   in their order, so the result depends neither on timing nor on the number of cores.
+//! - A job has no effect until it is delivered. If memory runs short, it is abandoned, and the statement's
+//!   task processes its morsel and all later ones.
 //! - A job passes the yield points of its statement, and its CPU time counts for that statement.
 //! - No job runs after its operator has been dropped.
 
@@ -81,7 +81,8 @@ fn jobs_max(ctx: &ExecContext) -> usize {
     JOBS_PER_CORE * concurrency(ctx).min(allowed_cores).max(1)
 }
 
-/// Returns the memory for the jobs of one operator. Like all buffers, they leave the last quarter of the quota free.
+/// Returns the memory for the jobs of one operator. Like all buffers, they leave the last quarter of the
+/// quota free.
 fn room_bytes(memory: &MemoryTracker) -> usize {
     let within_quota = (memory.quota_bytes() / 4 * 3).saturating_sub(memory.used_bytes());
     within_quota.min(memory.spare_bytes()) / SPARE_BYTES_PER_JOB_BYTE
@@ -108,7 +109,8 @@ pub(super) fn suits_input(input: &PhysicalPlan, ctx: &ExecContext) -> bool {
     input.rows > small_input::ROWS_MAX as f64 && is_allowed(ctx)
 }
 
-/// Returns whether a filter or projection should run in jobs. Directly above a reader, the stores run it in parallel.
+/// Returns whether a filter or projection should run in jobs. Directly above a reader, the stores run it in
+/// parallel.
 pub(super) fn suits_expressions(exprs: &[Expr], input: &PhysicalPlan, ctx: &ExecContext) -> bool {
     suits_input(input, ctx) && follows_join(input) && exprs.iter().all(can_evaluate)
 }
@@ -140,8 +142,8 @@ pub(super) fn can_aggregate(node: &AggregateNode) -> bool {
         })
 }
 
-/// Applies `work` to consecutive parts of `input` of at most `rows_max` rows, and concatenates the results. It may be
-/// applied to a part twice, and must use the context that it is given.
+/// Applies `work` to consecutive parts of `input` of at most `rows_max` rows, and concatenates the results.
+/// It may be applied to a part twice, and must use the context that it is given.
 pub(super) fn flat_map(
     input: RowStream,
     rows_max: usize,
@@ -293,8 +295,8 @@ impl Dispatcher {
     }
 }
 
-/// A task that computes the output of a morsel ahead of its consumer. Dropping it waits for the end of the task's current
-/// poll, because the task uses the statement's memory and transaction.
+/// A task that computes the output of a morsel ahead of its consumer. Dropping it waits for the end of the
+/// task's current poll, because the task uses the statement's memory and transaction.
 struct Job {
     /// `None` if the job has been abandoned.
     progress: Arc<Mutex<Option<Progress>>>,

@@ -1,8 +1,8 @@
 //! A set of rows of any size, for DISTINCT aggregates and recursive `UNION DISTINCT`.
 //!
-//! The keys are in the hash table that GROUP BY uses, and compare as there: NULL equals NULL, and negative zero equals
-//! zero. When the table outgrows the statement's memory, they move to a [`KeySet`], which spills to disk. From then on the
-//! table only saves lookups of recent keys, and is dropped whenever it is full.
+//! The keys are in the hash table that GROUP BY uses, and compare as there: NULL equals NULL, and negative
+//! zero equals zero. When the table outgrows the statement's memory, they move to a [`KeySet`], which spills
+//! to disk. From then on the table only saves lookups of recent keys, and is dropped whenever it is full.
 
 use std::sync::Arc;
 
@@ -31,8 +31,8 @@ use crate::key_set::KeySet;
 const TABLE_BYTES_MAX: usize = 1 << 30;
 /// Number of keys that are added to a [`KeySet`] between two yield points.
 const STEP_ROWS_MAX: usize = 1024;
-/// Longer keys are spilled as their SHA-256 digests. The index of a spill file, which stays in memory, would otherwise
-/// hold most of them.
+/// Longer keys are spilled as their SHA-256 digests. The index of a spill file, which stays in memory, would
+/// otherwise hold most of them.
 const SPILLED_KEY_BYTES_MAX: usize = 256;
 
 /// A set of rows, which are equal if their keys are.
@@ -63,7 +63,8 @@ impl RowSet {
     ///
     /// # Errors
     ///
-    /// Fails if a key cannot be evaluated, a spill file cannot be written or read, or the statement is cancelled.
+    /// Fails if a key cannot be evaluated, a spill file cannot be written or read, or the statement is
+    /// cancelled.
     pub(super) async fn insert(&mut self, batch: &RecordBatch, ctx: &ExecContext) -> Result<BooleanArray> {
         let mut keys = Vec::with_capacity(self.keys.len());
         for key in &self.keys {

@@ -83,8 +83,8 @@ pub(crate) fn open(
     })
 }
 
-/// Reads until the input ends or the statement is large, and then waits for memory, before the sort reserves any. Returns
-/// the whole input, and the number of rows for the sort's batches.
+/// Reads until the input ends or the statement is large, and then waits for memory, before the sort reserves
+/// any. Returns the whole input, and the number of rows for the sort's batches.
 async fn read_ahead(rows: RowStream, ctx: &ExecContext) -> Result<(RowStream, usize)> {
     let mut rows = rows.fuse();
     let mut reservation = ctx.statement.memory.reserve();
@@ -113,8 +113,8 @@ fn row_bytes(sample: &[RecordBatch]) -> usize {
     (sample.iter().map(size).sum::<usize>() / rows.max(1)).max(1)
 }
 
-/// Returns how many rows like those of `sample` a sorted batch may have, so that a merge of spill files fits in twice the
-/// working memory. A merge reserves four batches for each file.
+/// Returns how many rows like those of `sample` a sorted batch may have, so that a merge of spill files fits
+/// in twice the working memory. A merge reserves four batches for each file.
 pub(super) fn merge_batch_rows(sample: &[RecordBatch], memory: &MemoryTracker) -> usize {
     let batch_bytes = memory_pool::working_bytes(memory) / (2 * spill::MERGE_FILES_MAX);
     (batch_bytes / row_bytes(sample)).clamp(1, batch_size::BATCH_ROWS_MAX)

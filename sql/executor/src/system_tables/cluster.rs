@@ -1,8 +1,8 @@
 //! The requests with which system tables gather the in-memory state of all SQL servers.
 //!
-//! A statement asks its own server through the same handlers as the others, by a direct call. It relies on the cached
-//! server registry, so it sees its own server even without a quorum. A server that does not answer causes one warning, and is not asked again
-//! by that statement.
+//! A statement asks its own server through the same handlers as the others, by a direct call. It relies on
+//! the cached server registry, so it sees its own server even without a quorum. A server that does not answer
+//! causes one warning, and is not asked again by that statement.
 
 use std::time::Duration;
 
@@ -196,8 +196,8 @@ impl PeerRequest for Truncate {
 ///
 /// # Errors
 ///
-/// Fails as [`Peers::call`](rutile_cluster::peers::Peers::call) does. Without a current catalog, the account's
-/// privileges may have been revoked, so a request to another server fails too.
+/// Fails as [`Peers::call`](rutile_cluster::peers::Peers::call) does. Without a current catalog, the
+/// account's privileges may have been revoked, so a request to another server fails too.
 pub async fn call<R: PeerRequest>(
     catalog: &Catalog,
     server: u64,
@@ -250,7 +250,8 @@ where
     ask_all(request, ctx).await.into_iter().flatten().collect()
 }
 
-/// Returns the process list, ordered by id. Without the PROCESS privilege, it has only the user's own connections.
+/// Returns the process list, ordered by id. Without the PROCESS privilege, it has only the user's own
+/// connections.
 pub async fn processes(ctx: &StatementContext) -> Vec<ProcessInfo> {
     let access = ctx.environment.security_context();
     let user = (!access.has_global(Privileges::PROCESS)).then(|| access.account.user.clone());

@@ -8,7 +8,8 @@ use rutile_types::Datum;
 use super::{Row, opt_string, string, yes_no};
 use crate::context::StatementContext;
 
-/// Returns the rows of `RUTILE_ENCRYPTION_STATUS`. It is empty on TiKV, and for an account that may not see it.
+/// Returns the rows of `RUTILE_ENCRYPTION_STATUS`. It is empty on TiKV, and for an account that may not see
+/// it.
 ///
 /// # Errors
 ///

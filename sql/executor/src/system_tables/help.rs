@@ -1,7 +1,8 @@
 //! The help texts, for HELP and the `mysql.help_*` tables.
 //!
-//! The texts are in `help.txt`. A line `[Category]` starts a category. A topic is a line `NAME: syntax`, followed by
-//! indented lines that describe it. An id is a position in a sorted list, counted from 1. `Contents` has the id 0.
+//! The texts are in `help.txt`. A line `[Category]` starts a category. A topic is a line `NAME: syntax`,
+//! followed by indented lines that describe it. An id is a position in a sorted list, counted from 1.
+//! `Contents` has the id 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! In-memory system tables, computed on read: `information_schema`, `performance_schema` and `mysql`.
 //!
-//! [`rutile_schema::system_schema`] defines their columns. Tables without an implementation here are empty, because
-//! Rutile has no such objects.
+//! [`rutile_schema::system_schema`] defines their columns. Tables without an implementation here are empty,
+//! because Rutile has no such objects.
 
 mod accounts;
 pub mod cluster;
@@ -45,8 +45,8 @@ const CATALOG: &str = "def";
 /// One row: a value per column, in the order of definition.
 type Row = Vec<Datum>;
 
-/// Returns the requested rows of a system table in `database`. A table that reads the request's databases or tables must
-/// be listed in `Scope::of`.
+/// Returns the requested rows of a system table in `database`. A table that reads the request's databases or
+/// tables must be listed in `Scope::of`.
 fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, Result<Vec<Row>>> {
     Box::pin(async move {
         let ctx = request.ctx;

@@ -18,7 +18,8 @@ use crate::context::StatementContext;
 
 /// Number of tables whose rows are computed together.
 const CHUNK_TABLES: usize = 256;
-/// Size of the definitions at which a chunk ends early. The texts of a batch are charged as far as they exceed it.
+/// Size of the definitions at which a chunk ends early. The texts of a batch are charged as far as they
+/// exceed it.
 const CHUNK_BYTES: usize = 4 << 20;
 
 /// A scan of a system table.
@@ -77,8 +78,8 @@ impl SystemScan {
         self.position < self.tables.len()
     }
 
-    /// Returns the next rows that may satisfy the conditions, with all columns in definition order. Expensive values are
-    /// computed only for the columns that the node reads.
+    /// Returns the next rows that may satisfy the conditions, with all columns in definition order. Expensive
+    /// values are computed only for the columns that the node reads.
     ///
     /// # Errors
     ///
@@ -126,8 +127,8 @@ impl SystemScan {
     }
 }
 
-/// Returns the visible tables whose rows in a SHOW result with these `columns` may satisfy the conditions, which refer to
-/// the columns by position. They are in the order of their lowercase names.
+/// Returns the visible tables whose rows in a SHOW result with these `columns` may satisfy the conditions,
+/// which refer to the columns by position. They are in the order of their lowercase names.
 ///
 /// # Errors
 ///

@@ -1,10 +1,10 @@
 //! The databases and tables that a query on a system table has to visit.
 //!
-//! Conditions that fix a name become lookups in the schema, so their cost does not depend on the number of tables.
-//! Invariant: the selection includes every object whose rows satisfy the conditions. It may include others, because
-//! the conditions are evaluated again on the rows. The collations ignore accents, which lookups do not, so objects with
-//! names that are not [plain](is_plain_name) are always included. Where names are case-sensitive, only a comparison in a
-//! binary collation becomes a lookup by name.
+//! Conditions that fix a name become lookups in the schema, so their cost does not depend on the number of
+//! tables. Invariant: the selection includes every object whose rows satisfy the conditions. It may include
+//! others, because the conditions are evaluated again on the rows. The collations ignore accents, which
+//! lookups do not, so objects with names that are not [plain](is_plain_name) are always included. Where names
+//! are case-sensitive, only a comparison in a binary collation becomes a lookup by name.
 
 use std::sync::Arc;
 
@@ -283,7 +283,8 @@ impl NameFilter<'_> {
         plain_names(&self.fixed_values(kind, schema.name_case() == NameCase::Sensitive)?)
     }
 
-    /// Returns the values of which a condition requires one. With `is_exact`, it must also require their letter case.
+    /// Returns the values of which a condition requires one. With `is_exact`, it must also require their
+    /// letter case.
     fn fixed_values(&self, kind: NameKind, is_exact: bool) -> Option<Vec<Datum>> {
         self.conditions
             .iter()
@@ -331,8 +332,8 @@ impl NameFilter<'_> {
         self.retain(tables, &kinds, |(database, table)| [database.name.clone(), table.name.clone()])
     }
 
-    /// Retains the objects that pass the conditions on names of these `kinds`. `names_of` returns the names of an object's
-    /// database and table.
+    /// Retains the objects that pass the conditions on names of these `kinds`. `names_of` returns the names
+    /// of an object's database and table.
     fn retain<T>(
         &self,
         objects: &mut Vec<&T>,

@@ -104,7 +104,8 @@ pub fn time_zones() -> Vec<Row> {
     TimeZone::names().zip(1..).map(|(_, id)| vec![uint(id), string("N")]).collect()
 }
 
-/// Returns the rows of `mysql.time_zone_name`, in which applications check that named time zones are available.
+/// Returns the rows of `mysql.time_zone_name`, in which applications check that named time zones are
+/// available.
 pub fn time_zone_names() -> Vec<Row> {
     TimeZone::names().zip(1..).map(|(name, id)| vec![string(name), uint(id)]).collect()
 }

@@ -92,8 +92,8 @@ async fn table_row(
     ])
 }
 
-/// Returns `TABLE_ROWS`, `AVG_ROW_LENGTH`, `DATA_LENGTH` and `INDEX_LENGTH` of each table or partition, with zeros for
-/// what `detail` does not include.
+/// Returns `TABLE_ROWS`, `AVG_ROW_LENGTH`, `DATA_LENGTH` and `INDEX_LENGTH` of each table or partition, with
+/// zeros for what `detail` does not include.
 ///
 /// # Errors
 ///
@@ -119,8 +119,8 @@ fn zero_sizes(count: usize) -> Vec<[Datum; 4]> {
     vec![[0; 4].map(uint); count]
 }
 
-/// Returns the [`sizes`] of one table. The row count is exact for a small table, otherwise from statistics if available,
-/// otherwise estimated.
+/// Returns the [`sizes`] of one table. The row count is exact for a small table, otherwise from statistics if
+/// available, otherwise estimated.
 fn size<'a>(
     table: &'a TableInfo,
     snapshot: &'a Snapshot,

@@ -5,14 +5,14 @@
 //! locks the keys that it removes and then scans its children's range, with a shared lock for RESTRICT and an
 //! exclusive one otherwise.
 //!
-//! MySQL visits the children of a row before it touches the row's index entries. A writer does so too where the
-//! order cannot change the result. The range lock then keeps new children out until the parent's key is locked.
-//! READ COMMITTED locks no gaps, and instead looks for children once more afterwards. So does any pessimistic
-//! transaction on TiKV, which has no range locks.
+//! MySQL visits the children of a row before it touches the row's index entries. A writer does so too where
+//! the order cannot change the result. The range lock then keeps new children out until the parent's key is
+//! locked. READ COMMITTED locks no gaps, and instead looks for children once more afterwards. So does any
+//! pessimistic transaction on TiKV, which has no range locks.
 //!
-//! The children of several parents are first locked together, without waiting. If that is not possible, those locks
-//! are released and the parents are handled one by one. Several updated parents are likewise written tentatively
-//! before their children, and undone if anything fails or would have to wait.
+//! The children of several parents are first locked together, without waiting. If that is not possible, those
+//! locks are released and the parents are handled one by one. Several updated parents are likewise written
+//! tentatively before their children, and undone if anything fails or would have to wait.
 
 use std::collections::HashSet;
 
@@ -42,8 +42,8 @@ const DEPTH_MAX: usize = 15;
 const BATCH_PARENTS_MAX: usize = 64;
 /// Maximum number of children of each parent row in a batch that is locked together.
 const BATCH_CHILDREN_MAX: usize = 64;
-/// Minimum number of updated rows that are written before their children. An attempt that fails late keeps the locks
-/// on the children of later rows, which is not worth the few requests that fewer rows would save.
+/// Minimum number of updated rows that are written before their children. An attempt that fails late keeps
+/// the locks on the children of later rows, which is not worth the few requests that fewer rows would save.
 const BATCH_UPDATES_MIN: usize = 8;
 /// Maximum number of children that a cascade locks and changes at a time.
 const CASCADE_PAGE_ROWS: usize = 1024;
@@ -57,7 +57,8 @@ pub(crate) struct ForeignKeyState<'a> {
     children: Vec<ChildKey<'a>>,
     /// The starts of the ranges of non-unique keys in which a parent in another table was found and locked.
     found_ranges: HashSet<Bytes>,
-    /// The keys of the parents that were found and locked. Only a bulk load, which undoes nothing, keeps them.
+    /// The keys of the parents that were found and locked. Only a bulk load, which undoes nothing, keeps
+    /// them.
     found_keys: Option<AHashSet<Bytes>>,
     parent_changes: Vec<ParentChange>,
     /// The number of cascade levels that led to this writer.
@@ -106,8 +107,8 @@ impl<'a> ForeignKeyState<'a> {
         })
     }
 
-    /// Bounds the memory for the parents that were found, which stay locked. A writer that lasts for several chunks calls
-    /// this before each.
+    /// Bounds the memory for the parents that were found, which stay locked. A writer that lasts for several
+    /// chunks calls this before each.
     pub(crate) fn begin_chunk(&mut self) {
         if self.found_ranges.len() > FOUND_PARENTS_MAX {
             self.found_ranges.clear();
@@ -136,7 +137,8 @@ impl<'a> ForeignKeyState<'a> {
         self.parent_changes.clear();
     }
 
-    /// Records that a row was updated or deleted, if that triggers a referential action. `new` is the updated row.
+    /// Records that a row was updated or deleted, if that triggers a referential action. `new` is the updated
+    /// row.
     pub(crate) fn record_change(&mut self, old: &[Datum], new: Option<&[Datum]>) {
         if self.children.is_empty() {
             return;
@@ -149,7 +151,8 @@ impl<'a> ForeignKeyState<'a> {
 }
 
 impl<'a> TableWriter<'a> {
-    /// Locks the parents of the next rows speculatively. Each row is paired with its old version, if it has one.
+    /// Locks the parents of the next rows speculatively. Each row is paired with its old version, if it has
+    /// one.
     pub(crate) async fn prefetch_parents(&mut self, rows: Vec<(&[Datum], Option<&[Datum]>)>) -> Result<()> {
         let mut keys = Vec::new();
         let mut seen = AHashSet::new();
@@ -182,8 +185,8 @@ impl<'a> TableWriter<'a> {
         Ok(is_complete)
     }
 
-    /// Locks a row's parents and checks that they exist, skipping references that are unchanged from `old`. A new
-    /// row may be its own parent.
+    /// Locks a row's parents and checks that they exist, skipping references that are unchanged from `old`. A
+    /// new row may be its own parent.
     pub(super) async fn check_parents(&mut self, row: &[Datum], old: Option<&[Datum]>) -> Result<()> {
         for position in 0..self.references.parents.len() {
             let parent = &self.references.parents[position];
@@ -231,8 +234,8 @@ impl<'a> TableWriter<'a> {
         Ok(exists)
     }
 
-    /// Locks the candidates for the parent of a row, and their rows, up to the first that is its parent. Returns whether
-    /// there is one.
+    /// Locks the candidates for the parent of a row, and their rows, up to the first that is its parent.
+    /// Returns whether there is one.
     async fn has_parent_among(&self, parent: &ParentKey<'_>, row: &[Datum], range: KeyRange) -> Result<bool> {
         let locks_gaps = self.ctx.txn.locks_gaps();
         let mut candidates = self.shared_scan(range, false, locks_gaps)?;
@@ -291,8 +294,8 @@ impl<'a> TableWriter<'a> {
         self.apply_referential_actions().await
     }
 
-    /// Updates several rows and then their children, without waiting. Returns false if the rows must be updated one by
-    /// one instead, which finds the error or the wait that comes first in InnoDB.
+    /// Updates several rows and then their children, without waiting. Returns false if the rows must be
+    /// updated one by one instead, which finds the error or the wait that comes first in InnoDB.
     ///
     /// # Errors
     ///
@@ -331,7 +334,8 @@ impl<'a> TableWriter<'a> {
         self.apply_nested_actions().await
     }
 
-    /// Applies the queued referential actions of a row that is yet to be written, unless they could depend on it.
+    /// Applies the queued referential actions of a row that is yet to be written, unless they could depend on
+    /// it.
     pub(super) async fn apply_actions_before_write(&mut self) -> Result<()> {
         if self.references.parent_changes.is_empty()
             || self.references.queues_actions
@@ -353,8 +357,8 @@ impl<'a> TableWriter<'a> {
             || self.txn.mode() != TxnMode::Pessimistic
     }
 
-    /// Returns whether only the lock on the parent's index entry keeps new children out: no gaps are locked, and the
-    /// children do not refer to the key of the parent's row.
+    /// Returns whether only the lock on the parent's index entry keeps new children out: no gaps are locked,
+    /// and the children do not refer to the key of the parent's row.
     fn relies_on_entry_lock(&self, child: &ChildKey<'_>) -> bool {
         !self.locks_child_gaps() && !child.refers_to_row_key()
     }
@@ -433,8 +437,9 @@ impl<'a> TableWriter<'a> {
         if self.has_any_key(ranges).await? { Err(violation()) } else { Ok(()) }
     }
 
-    /// Returns whether a deleted row refers to itself, or is the parent of a row whose deletion has cascaded to it. InnoDB
-    /// counts these as children, because it removes their secondary index entries only after the cascade.
+    /// Returns whether a deleted row refers to itself, or is the parent of a row whose deletion has cascaded
+    /// to it. InnoDB counts these as children, because it removes their secondary index entries only after
+    /// the cascade.
     fn is_held_by_deleted_row(
         &self,
         child: &ChildKey<'_>,
@@ -504,7 +509,8 @@ impl<'a> TableWriter<'a> {
         Ok(found)
     }
 
-    /// Like `has_any_key`. An optimistic transaction only reads, since it would keep every range in memory for its commit.
+    /// Like `has_any_key`. An optimistic transaction only reads, since it would keep every range in memory
+    /// for its commit.
     async fn has_child_in(&self, mut ranges: Vec<KeyRange>) -> Result<bool> {
         if self.txn.mode() == TxnMode::Pessimistic {
             return self.has_any_key(ranges).await;
@@ -535,8 +541,8 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Deletes or updates the children of several rows. Returns false, without having changed or locked anything, if
-    /// the rows must be handled one by one.
+    /// Deletes or updates the children of several rows. Returns false, without having changed or locked
+    /// anything, if the rows must be handled one by one.
     async fn try_cascade_together(&self, child: &ChildKey<'_>, changes: &[&ParentChange]) -> Result<bool> {
         // The order of the parents must not matter, so no row may be reached in two ways.
         let is_hierarchy = self.references.children.len() == 1 && self.is_self_referencing();
@@ -593,8 +599,8 @@ impl<'a> TableWriter<'a> {
         let options = LockScanOptions { wait: self.locks.wait, ..LockScanOptions::default() };
         let mut scanner = self.txn.locker().lock_scan(range.clone(), options);
         let parent = ChildRange { change, range };
-        // Gaps are cheaper to keep, and do no harm while new children wait for the parent's row anyway. On TiKV, they would
-        // only be ranges that stay in memory for the commit to read again.
+        // Gaps are cheaper to keep, and do no harm while new children wait for the parent's row anyway. On
+        // TiKV, they would only be ranges that stay in memory for the commit to read again.
         let is_pessimistic_on_tikv = self.txn.mode() == TxnMode::Pessimistic && self.ctx.client.is_on_tikv();
         let releases_gaps = is_pessimistic_on_tikv || self.relies_on_entry_lock(child);
         if releases_gaps {
@@ -634,7 +640,8 @@ impl<'a> TableWriter<'a> {
         Ok(writer)
     }
 
-    /// Applies a referential action to rows of this writer's table, whose parents were all deleted or all updated.
+    /// Applies a referential action to rows of this writer's table, whose parents were all deleted or all
+    /// updated.
     async fn apply_action(&mut self, key: &ChildKey<'_>, children: Vec<Child<'_>>) -> Result<()> {
         let Some(&Child { change, .. }) = children.first() else { return self.finish().await };
         match key.action(change) {
@@ -644,7 +651,8 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Locks and reads the rows of a page of index entries, and returns those that still reference the
-    /// parent. The page ends before a row that another transaction has locked, or after it if it is the first.
+    /// parent. The page ends before a row that another transaction has locked, or after it if it is the
+    /// first.
     async fn children<'c>(
         &mut self,
         key: &ChildKey<'_>,

@@ -1,11 +1,12 @@
 //! The key locks of a writer, with the values that they protect.
 //!
-//! InnoDB locks keys one at a time, and never holds a later key while it waits for an earlier one. To get the same
-//! result with few requests, a writer first locks the keys of many rows speculatively, without waiting. It then
-//! uses them one by one, and releases those that it has not reached before it waits for any other.
+//! InnoDB locks keys one at a time, and never holds a later key while it waits for an earlier one. To get the
+//! same result with few requests, a writer first locks the keys of many rows speculatively, without waiting.
+//! It then uses them one by one, and releases those that it has not reached before it waits for any other.
 //!
-//! Some written keys are not known in advance, such as the index entries of a replaced row. They are locked before
-//! the writer takes its next key, as long as that costs few requests, and otherwise at the end of the chunk.
+//! Some written keys are not known in advance, such as the index entries of a replaced row. They are locked
+//! before the writer takes its next key, as long as that costs few requests, and otherwise at the end of the
+//! chunk.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use crate::context::StatementContext;
 use rutile_error::Result;
 use rutile_planner::context::FastPath;
 
-/// Number of requests that a writer spends on locking its writes before its next key, not counting those that wait.
+/// Number of requests that a writer spends on locking its writes before its next key, not counting those that
+/// wait.
 const ORDERING_REQUESTS_MAX: usize = 8;
 
 /// The purpose of a key lock. Each mode includes the ones before it.
@@ -71,7 +73,8 @@ pub(crate) struct KeyLocks<'a> {
     prefetched: bool,
     /// Whether speculative locking stopped at a key that another transaction has locked.
     blocked: bool,
-    /// The deleted keys that a check has met since the writes were last locked. InnoDB makes their locks explicit.
+    /// The deleted keys that a check has met since the writes were last locked. InnoDB makes their locks
+    /// explicit.
     rechecked: Vec<Bytes>,
     /// The requests that count towards [`ORDERING_REQUESTS_MAX`].
     ordering_requests: usize,
@@ -166,7 +169,8 @@ impl<'a> KeyLocks<'a> {
         Ok(())
     }
 
-    /// Locks all of `keys` speculatively and without waiting, or else releases the speculative locks and returns false.
+    /// Locks all of `keys` speculatively and without waiting, or else releases the speculative locks and
+    /// returns false.
     ///
     /// # Errors
     ///
@@ -188,8 +192,8 @@ impl<'a> KeyLocks<'a> {
     ///
     /// # Errors
     ///
-    /// Fails as [`Locker::lock_keys`](rutile_client::Locker::lock_keys) and [`KeyLocks::prepare_to_wait`] do, or if the value exceeds the memory
-    /// quota.
+    /// Fails as [`Locker::lock_keys`](rutile_client::Locker::lock_keys) and [`KeyLocks::prepare_to_wait`] do,
+    /// or if the value exceeds the memory quota.
     pub async fn lock(&mut self, key: &Bytes, mode: KeyMode) -> Result<Option<Bytes>> {
         let written = self.txn.buffered_write(key);
         if written.is_none()
@@ -229,8 +233,9 @@ impl<'a> KeyLocks<'a> {
         Ok(())
     }
 
-    /// Prepares for rejecting a row as a duplicate. InnoDB has changed the row's earlier entries by then, so it waits
-    /// for their locks even if IGNORE then undoes the changes. A writer that must not wait fails instead.
+    /// Prepares for rejecting a row as a duplicate. InnoDB has changed the row's earlier entries by then, so
+    /// it waits for their locks even if IGNORE then undoes the changes. A writer that must not wait fails
+    /// instead.
     ///
     /// # Errors
     ///
@@ -319,7 +324,8 @@ impl<'a> KeyLocks<'a> {
         Ok(())
     }
 
-    /// Like [`KeyLocks::lock_writes`], but a large statement may postpone the locks of the keys that pass `may_postpone`.
+    /// Like [`KeyLocks::lock_writes`], but a large statement may postpone the locks of the keys that pass
+    /// `may_postpone`.
     ///
     /// # Errors
     ///

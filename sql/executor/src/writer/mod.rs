@@ -9,13 +9,15 @@
 //! | pessimistic | locking the keys, with a shared lock on a duplicate | by the statement |
 //! | explicit, optimistic | reading the keys at the start timestamp | by the statement |
 //!
-//! A pessimistic transaction locks every key that it writes, non-unique index entries included, so that the write
-//! waits for other transactions' range locks and their locking reads wait for it. [`TableWriter::finish`] takes
-//! the locks that duplicate detection has not, unless the transaction defers them or a range lock covers the row. A
-//! large UPDATE or DELETE may [postpone](TableWriter::postpone_entry_locks) those of index entries.
+//! A pessimistic transaction locks every key that it writes, non-unique index entries included, so that the
+//! write waits for other transactions' range locks and their locking reads wait for it.
+//! [`TableWriter::finish`] takes the locks that duplicate detection has not, unless the transaction defers
+//! them or a range lock covers the row. A large UPDATE or DELETE may
+//! [postpone](TableWriter::postpone_entry_locks) those of index entries.
 //!
-//! Writes respect schema states: an index or column in the delete-only state has entries deleted but never added.
-//! A conflict in a unique index that is still being added fails the statement, even one with REPLACE or IGNORE.
+//! Writes respect schema states: an index or column in the delete-only state has entries deleted but never
+//! added. A conflict in a unique index that is still being added fails the statement, even one with REPLACE
+//! or IGNORE.
 
 pub(crate) mod cascade;
 mod key_locks;
@@ -134,8 +136,8 @@ impl<'a> TableWriter<'a> {
         self.locks.wait = wait;
     }
 
-    /// Lets a large statement postpone the locks of index entries, unless a search for child rows or a stored program could
-    /// rely on them. The statement must end with [`StatementContext::take_postponed_locks`].
+    /// Lets a large statement postpone the locks of index entries, unless a search for child rows or a stored
+    /// program could rely on them. The statement must end with [`StatementContext::take_postponed_locks`].
     pub fn postpone_entry_locks(&mut self) {
         self.postpones_entry_locks =
             !self.has_children() && self.ctx.programs.is_none() && self.ctx.allows(FastPath::PostponedLocks);
@@ -229,8 +231,8 @@ impl<'a> TableWriter<'a> {
         table.indexes.iter().map(|i| &**i).filter(|i| !table.is_clustered(i) && i.state.is_deletable())
     }
 
-    /// Returns whether the next rows to insert should be passed to [`TableWriter::prefetch`]. That is the case at
-    /// first and after each wait.
+    /// Returns whether the next rows to insert should be passed to [`TableWriter::prefetch`]. That is the
+    /// case at first and after each wait.
     pub(crate) fn needs_prefetch(&self) -> bool {
         self.locks.needs_prefetch() && (!self.is_checked_at_commit() || self.references.has_parents())
     }
@@ -245,8 +247,8 @@ impl<'a> TableWriter<'a> {
         let keys = self.keys_of_new_rows(rows, mode)?;
         let first_row = rows.first().filter(|_| mode == KeyMode::Overwrite && self.references.has_parents());
         if let Some(&(row, _)) = first_row {
-            // An upgrade to an exclusive lock cannot be undone, and a scan for a parent waits without releasing anything.
-            // Otherwise this is the only request.
+            // An upgrade to an exclusive lock cannot be undone, and a scan for a parent waits without
+            // releasing anything. Otherwise this is the only request.
             let mut first = keys.clone();
             let is_upgrade = |(key, mode): &(Bytes, KeyMode)| {
                 *mode != KeyMode::Parent && self.txn.locker().holds_shared_lock(key)
@@ -277,8 +279,8 @@ impl<'a> TableWriter<'a> {
         self.locks.prefetch(owners, mode).await
     }
 
-    /// Returns the keys that inserting rows will lock, row by row. A row's own keys precede its parents, so that the
-    /// transaction's primary key is a key that the transaction writes.
+    /// Returns the keys that inserting rows will lock, row by row. A row's own keys precede its parents, so
+    /// that the transaction's primary key is a key that the transaction writes.
     fn keys_of_new_rows(&self, rows: &[(&Row, &Handle)], mode: KeyMode) -> Result<Vec<(Bytes, KeyMode)>> {
         let locks_own_keys = !self.is_checked_at_commit();
         let only_unique = self.txn.mode() == TxnMode::Optimistic || self.txn.locker().defers_write_locks();
@@ -349,8 +351,8 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    /// Undoes the writes of a row that IGNORE skips, which began at `savepoint`. The locks that only those writes
-    /// needed are released at the end of the chunk.
+    /// Undoes the writes of a row that IGNORE skips, which began at `savepoint`. The locks that only those
+    /// writes needed are released at the end of the chunk.
     pub fn undo_row(&mut self, savepoint: Savepoint) {
         self.references.discard_changes();
         self.has_undone_rows |= self.txn.savepoint() != savepoint;
@@ -358,7 +360,8 @@ impl<'a> TableWriter<'a> {
     }
 
     /// Ends a chunk of rows: releases the locks that were taken in advance but not needed, locks the written
-    /// keys, and moves the AUTO_INCREMENT counter past updated values. It must be called after the last write.
+    /// keys, and moves the AUTO_INCREMENT counter past updated values. It must be called after the last
+    /// write.
     ///
     /// # Errors
     ///
@@ -380,8 +383,8 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Ends a chunk whose writes had this result. After a failure, the rows before the failed one still wait for
-    /// their locks first, as they would have in InnoDB.
+    /// Ends a chunk whose writes had this result. After a failure, the rows before the failed one still wait
+    /// for their locks first, as they would have in InnoDB.
     ///
     /// # Errors
     ///
@@ -403,12 +406,13 @@ impl<'a> TableWriter<'a> {
         index_kind::handle_of_entry(self.table, index, key, value).map(Some)
     }
 
-    /// Locks the unique keys of a row in order, up to the first that belongs to another row, and returns that.
+    /// Locks the unique keys of a row in order, up to the first that belongs to another row, and returns
+    /// that.
     ///
     /// # Errors
     ///
-    /// Fails if the row has no writable partition, a key cannot be locked, or an index entry cannot be encoded or
-    /// decoded.
+    /// Fails if the row has no writable partition, a key cannot be locked, or an index entry cannot be
+    /// encoded or decoded.
     pub(crate) async fn conflict(
         &mut self,
         row: &[Datum],
@@ -452,8 +456,8 @@ impl<'a> TableWriter<'a> {
     ///
     /// # Errors
     ///
-    /// Returns `LockLost` if the row has lost its index entry because the lock on that entry was lost. Also fails if
-    /// the row is missing for another reason, or as [`TableWriter::get_row`] does.
+    /// Returns `LockLost` if the row has lost its index entry because the lock on that entry was lost. Also
+    /// fails if the row is missing for another reason, or as [`TableWriter::get_row`] does.
     pub(crate) async fn conflicting_row(
         &mut self,
         conflict: &UniqueConflict<'_>,
@@ -488,8 +492,8 @@ impl<'a> TableWriter<'a> {
         }
     }
 
-    /// Returns the current version of a row that the statement has locked and read as `row`, and may have changed
-    /// since.
+    /// Returns the current version of a row that the statement has locked and read as `row`, and may have
+    /// changed since.
     ///
     /// # Errors
     ///
@@ -506,8 +510,8 @@ impl<'a> TableWriter<'a> {
     ///
     /// # Errors
     ///
-    /// Returns `CheckViolated`, `NoReferencedRow` if a parent row is missing, or `DupEntry` if a unique key is
-    /// known to exist. Also fails if a lock cannot be acquired.
+    /// Returns `CheckViolated`, `NoReferencedRow` if a parent row is missing, or `DupEntry` if a unique key
+    /// is known to exist. Also fails if a lock cannot be acquired.
     pub async fn insert(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
         self.check_new_row(row).await?;
         self.add_record(row, handle).await
@@ -543,7 +547,8 @@ impl<'a> TableWriter<'a> {
         let value = row::encode_row(self.table, row)?;
         match self.table.primary().filter(|primary| table.is_clustered(primary)) {
             Some(primary) => self.put_entry(primary, IndexEntry { key, value, distinct: true }, row).await?,
-            // A hidden row ID is new. It is checked all the same, so that a wrong counter cannot overwrite a row.
+            // A hidden row ID is new. It is checked all the same, so that a wrong counter cannot overwrite a
+            // row.
             None => self.txn.insert(key, value)?,
         }
         for index in &self.table.indexes {
@@ -604,8 +609,8 @@ impl<'a> TableWriter<'a> {
     ///
     /// # Errors
     ///
-    /// Fails if the row has no writable partition or the transaction rejects the write, or if the row's entry in a
-    /// vector index cannot be locked.
+    /// Fails if the row has no writable partition or the transaction rejects the write, or if the row's entry
+    /// in a vector index cannot be locked.
     pub async fn delete(&mut self, row: &[Datum], handle: &Handle) -> Result<()> {
         self.remove_record(row, handle).await?;
         self.references.record_change(row, None);
@@ -670,7 +675,8 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    /// Locks the primary key that a row is about to get. Returns the duplicate entry error if another row has it.
+    /// Locks the primary key that a row is about to get. Returns the duplicate entry error if another row has
+    /// it.
     ///
     /// # Errors
     ///
@@ -766,8 +772,8 @@ impl<'a> TableWriter<'a> {
         self.spill_entries(index).await
     }
 
-    /// Checks for cancellation and lets the transaction spill after a row's entries were written. Unless the index is
-    /// ordered, a row can have thousands of them, so doing that between chunks is not enough.
+    /// Checks for cancellation and lets the transaction spill after a row's entries were written. Unless the
+    /// index is ordered, a row can have thousands of them, so doing that between chunks is not enough.
     async fn spill_entries(&self, index: &IndexInfo) -> Result<()> {
         if index.is_ordered() {
             return Ok(());
@@ -782,8 +788,8 @@ impl<'a> TableWriter<'a> {
         index::restored_parts(self.table, index).any(|p| old[p.offset] != new[p.offset])
     }
 
-    /// Makes the writer check for duplicates from now on. The check cannot be deferred to commit when rows swap
-    /// keys or a duplicate is not an error.
+    /// Makes the writer check for duplicates from now on. The check cannot be deferred to commit when rows
+    /// swap keys or a duplicate is not an error.
     pub fn disable_lazy_check(&mut self) {
         self.may_check_at_commit = false;
     }
@@ -797,8 +803,9 @@ impl<'a> TableWriter<'a> {
 
 /// Returns the error for a violation of a constraint that is in `state`.
 ///
-/// A constraint that is still being added may be rolled back, so it may fail a statement but must not change what the
-/// statement writes. Its error has the usual number and text, but is of a kind that IGNORE does not handle.
+/// A constraint that is still being added may be rolled back, so it may fail a statement but must not change
+/// what the statement writes. Its error has the usual number and text, but is of a kind that IGNORE does not
+/// handle.
 fn violation_of(state: SchemaState, error: Error) -> Error {
     if !state.is_transitional() {
         return error;

@@ -67,8 +67,8 @@ impl TableWriter<'_> {
         Ok(locks)
     }
 
-    /// Locks the new parents, the new unique keys and the index entries of an updated row together. Without either of the
-    /// first two, [`TableWriter::finish`] takes all locks in one round anyway.
+    /// Locks the new parents, the new unique keys and the index entries of an updated row together. Without
+    /// either of the first two, [`TableWriter::finish`] takes all locks in one round anyway.
     pub(super) async fn lock_for_update(
         &mut self,
         old: (&[Datum], &Handle),

@@ -1,8 +1,9 @@
-//! The reversal of a committed transaction: gives each row that it changed its previous value, in the statement's
-//! transaction. No triggers or referential actions run, because their effects are among those rows.
+//! The reversal of a committed transaction: gives each row that it changed its previous value, in the
+//! statement's transaction. No triggers or referential actions run, because their effects are among those
+//! rows.
 //!
-//! The rows are known in key order, not in the order in which they were changed. Each pass therefore covers all tables
-//! before the next begins, and constraints hold only at the end:
+//! The rows are known in key order, not in the order in which they were changed. Each pass therefore covers
+//! all tables before the next begins, and constraints hold only at the end:
 //!
 //! | Pass | Work |
 //! |---|---|
@@ -64,7 +65,8 @@ impl ChangeCounts {
     }
 }
 
-/// The row changes of one transaction. They spill to disk, and are charged to the memory budget of the process.
+/// The row changes of one transaction. They spill to disk, and are charged to the memory budget of the
+/// process.
 #[derive(Default)]
 pub struct ChangedRows {
     /// The value and old value of each row key, as a [`FeedChange`].
@@ -344,7 +346,8 @@ impl Reversal {
         Ok(())
     }
 
-    /// Writes as much of the reversal as possible, and returns the obstacles. It stops when it has `obstacles_max`.
+    /// Writes as much of the reversal as possible, and returns the obstacles. It stops when it has
+    /// `obstacles_max`.
     ///
     /// # Errors
     ///

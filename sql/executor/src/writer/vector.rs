@@ -1,5 +1,5 @@
-//! Writes to vector indexes. A row's entry cannot be computed from the row, because maintenance moves entries between
-//! partitions. A writer finds it through the row's locator, which it locks first.
+//! Writes to vector indexes. A row's entry cannot be computed from the row, because maintenance moves entries
+//! between partitions. A writer finds it through the row's locator, which it locks first.
 
 use std::sync::Arc;
 

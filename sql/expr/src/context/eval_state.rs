@@ -37,8 +37,8 @@ struct Deferred {
 }
 
 impl EvalState {
-    /// Records that a value of this execution was read: a parameter, a variable, the clock or a property of the
-    /// session. A plan during whose construction this happens is not cached.
+    /// Records that a value of this execution was read: a parameter, a variable, the clock or a property of
+    /// the session. A plan during whose construction this happens is not cached.
     #[inline]
     pub fn mark_execution_dependent(&self) {
         // Threads that evaluate in parallel share the flag, so it is written only once.

@@ -1,6 +1,8 @@
-//! Charges the computed strings that operators hold at the same time, such as the keys of a sort or an aggregation.
+//! Charges the computed strings that operators hold at the same time, such as the keys of a sort or an
+//! aggregation.
 //!
-//! DataFusion evaluates all keys of a batch before it charges anything, and each key can repeat a constant for every row.
+//! DataFusion evaluates all keys of a batch before it charges anything, and each key can repeat a constant
+//! for every row.
 
 use std::sync::{Arc, Weak};
 
@@ -27,7 +29,8 @@ struct Tracked {
 }
 
 impl LiveResults {
-    /// Adds an array of `bytes`. Fails if the arrays that still exist exceed the quota or the budget of `memory`.
+    /// Adds an array of `bytes`. Fails if the arrays that still exist exceed the quota or the budget of
+    /// `memory`.
     pub(crate) fn add(&self, array: &ArrayRef, bytes: usize, memory: &MemoryTracker) -> Result<()> {
         if bytes < TRACKED_BYTES_MIN {
             return Ok(());

@@ -55,8 +55,8 @@ impl Warnings {
         Warnings::new(self.stored_max, self.records_notes)
     }
 
-    /// Runs `work`. What the calling thread adds to this list meanwhile goes to `target` instead, so that the warnings of
-    /// parallel work can be put in order, or discarded with its result.
+    /// Runs `work`. What the calling thread adds to this list meanwhile goes to `target` instead, so that the
+    /// warnings of parallel work can be put in order, or discarded with its result.
     pub fn divert<T>(&self, target: &Arc<Warnings>, work: impl FnOnce() -> T) -> T {
         /// Restores the previous diversion, even after a panic.
         struct Restore(Option<(usize, Arc<Warnings>)>);
@@ -131,8 +131,8 @@ impl Warnings {
         self.stored.lock().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
-    /// Removes the warnings that were raised since [`Warnings::count`] returned `count`. Returns whether there
-    /// were any.
+    /// Removes the warnings that were raised since [`Warnings::count`] returned `count`. Returns whether
+    /// there were any.
     pub fn truncate(&self, count: u64) -> bool {
         let has_more = self.count() > count;
         if has_more {
@@ -198,8 +198,8 @@ impl UserVars {
         self.lock().0.get(&name.to_lowercase()).map(|variable| (**variable).clone())
     }
 
-    /// Sets the variable. As in MySQL, a geometry or a hexadecimal literal becomes a plain binary string, and a date,
-    /// a time, a JSON document or a member of an ENUM or SET becomes text.
+    /// Sets the variable. As in MySQL, a geometry or a hexadecimal literal becomes a plain binary string, and
+    /// a date, a time, a JSON document or a member of an ENUM or SET becomes text.
     ///
     /// # Errors
     ///
@@ -304,7 +304,8 @@ pub trait ServerContext: Send + Sync + std::fmt::Debug {
 
 /// The source of UUID_SHORT() values.
 pub trait ShortUuids: Send + Sync + std::fmt::Debug {
-    /// Returns a value that is unique in the cluster and larger than the earlier ones. It may block the calling thread.
+    /// Returns a value that is unique in the cluster and larger than the earlier ones. It may block the
+    /// calling thread.
     ///
     /// # Errors
     ///
@@ -357,7 +358,8 @@ pub struct EvalContext {
     pub default_week_format: u8,
     /// `lc_time_names`: names of days and months.
     pub time_names: &'static Locale,
-    /// If false, TIMESTAMP columns are NOT NULL by default, and assigning NULL to such a column stores the current time.
+    /// If false, TIMESTAMP columns are NOT NULL by default, and assigning NULL to such a column stores the
+    /// current time.
     pub explicit_defaults_for_timestamp: bool,
     /// `block_encryption_mode`
     pub cipher_mode: CipherMode,

@@ -9,7 +9,8 @@ use rutile_types::Datum;
 /// Total size of the values from which they are charged.
 const CHARGED_BYTES_MIN: usize = 1 << 20;
 
-/// The memory of a list of values, each of which may be another copy of one long string. Short lists cost no atomic operation.
+/// The memory of a list of values, each of which may be another copy of one long string. Short lists cost no
+/// atomic operation.
 #[derive(Debug, Default)]
 pub struct ValueCharge {
     bytes: usize,

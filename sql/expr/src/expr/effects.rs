@@ -21,8 +21,8 @@ impl Expr {
         self.any_call(&|call| call.subquery_slot().is_some())
     }
 
-    /// Returns whether the expression must be evaluated for its effects: it may assign a user variable, itself or in a
-    /// volatile subquery or a stored function.
+    /// Returns whether the expression must be evaluated for its effects: it may assign a user variable,
+    /// itself or in a volatile subquery or a stored function.
     #[must_use]
     pub fn may_assign(&self) -> bool {
         self.any_call(&may_assign)

@@ -16,8 +16,8 @@ use crate::convert;
 use crate::expr::dictionary::DictColumn;
 use crate::expr::{Call, CallContext, Expr, Volatility, dictionary, is_infallible};
 
-/// The memory for each row that the evaluation of an expression may use without a charge. Batches between operators are not
-/// charged either.
+/// The memory for each row that the evaluation of an expression may use without a charge. Batches between
+/// operators are not charged either.
 const LARGE_VALUE_BYTES: usize = 4096;
 /// A call for one row with so few and short arguments ends soon, so it need not be interruptible.
 const SMALL_CALL_ARGS_MAX: usize = 16;
@@ -66,7 +66,8 @@ impl EvalValue {
         }
     }
 
-    /// Like [`EvalValue::into_array`], but fails before it repeats a long scalar whose copies exceed the memory quota.
+    /// Like [`EvalValue::into_array`], but fails before it repeats a long scalar whose copies exceed the
+    /// memory quota.
     pub(crate) fn expand(self, ctx: &EvalContext, field_type: &FieldType, rows: usize) -> Result<ArrayRef> {
         let bytes = self.as_scalar().map_or(0, heap_size);
         if bytes > LARGE_VALUE_BYTES {
@@ -241,7 +242,8 @@ impl Expr {
     }
 }
 
-/// Runs the evaluation of an expression for `rows` rows, so that all its intermediate results are charged together.
+/// Runs the evaluation of an expression for `rows` rows, so that all its intermediate results are charged
+/// together.
 fn with_charges<T>(ctx: &EvalContext, rows: usize, evaluate: impl FnOnce() -> Result<T>) -> Result<T> {
     ctx.interruptible(|| {
         exempt(rows.min(BATCH_ROWS_MAX) * LARGE_VALUE_BYTES);

@@ -46,13 +46,14 @@ pub struct Call {
     pub collation: Collation,
     /// For a call of a subquery or of a saved operand, the coercibility of the expression that it stands for.
     pub(crate) selected: Coercibility,
-    /// For a call of a subquery or stored function, whether it belongs to a view or derived table that MySQL merges
-    /// into its parent. Such a call is made only where its value is needed, whatever its effects.
+    /// For a call of a subquery or stored function, whether it belongs to a view or derived table that MySQL
+    /// merges into its parent. Such a call is made only where its value is needed, whatever its effects.
     pub is_merged: bool,
     depth: Depth,
 }
 
-/// The height of a call's tree. Creating or cloning it is a checkpoint, which bounds the expressions that planning can build.
+/// The height of a call's tree. Creating or cloning it is a checkpoint, which bounds the expressions that
+/// planning can build.
 struct Depth(usize);
 
 impl Depth {
@@ -146,8 +147,8 @@ pub type ScalarFn = fn(&CallContext<'_>, &[Datum]) -> Result<Datum>;
 pub type VectorFn = fn(&CallContext<'_>, &[EvalValue], usize) -> Option<Result<EvalValue>>;
 /// Evaluates a short-circuiting function, which decides which arguments to evaluate for which rows.
 pub type LazyFn = fn(&CallContext<'_>, &EvalInput<'_>) -> Result<EvalValue>;
-/// Narrows a selection of rows to those for which a predicate is true, reading its columns in place. Returns `None` to
-/// fall back to evaluation.
+/// Narrows a selection of rows to those for which a predicate is true, reading its columns in place. Returns
+/// `None` to fall back to evaluation.
 pub type SelectFn = fn(&CallContext<'_>, &RecordBatch, &BooleanBuffer) -> Option<BooleanBuffer>;
 
 /// A built-in scalar function.
@@ -367,8 +368,8 @@ impl Expr {
     ///
     /// # Errors
     ///
-    /// Returns `IllegalValueForType` if the value overflows DOUBLE, or `TruncatedWrongValue` if it has more digits than a
-    /// [`Decimal`] holds.
+    /// Returns `IllegalValueForType` if the value overflows DOUBLE, or `TruncatedWrongValue` if it has more
+    /// digits than a [`Decimal`] holds.
     pub fn number(text: &str) -> Result<Expr> {
         if text.bytes().any(|b| matches!(b, b'e' | b'E')) {
             let value: f64 = text.parse().map_err(|_| Error::internal(format!("not a number: {text}")))?;

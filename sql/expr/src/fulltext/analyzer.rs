@@ -1,7 +1,7 @@
 //! Text analysis: the built-in and ngram parsers, token size limits, stopwords and term keys.
 //!
-//! A *token* is a word or an n-gram of a text. A *term* is a class of tokens that are equal in the collation, and
-//! is identified by its key.
+//! A *token* is a word or an n-gram of a text. A *term* is a class of tokens that are equal in the collation,
+//! and is identified by its key.
 
 use std::borrow::Cow;
 

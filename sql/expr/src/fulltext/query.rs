@@ -5,8 +5,8 @@
 //! operand  = { "*" } word [ "*" ]  |  '"' text '"' [ "@" number ]  |  "(" query ")"
 //! ```
 //!
-//! In natural language mode, only quotes and a separate `*` are special. MyISAM tables and ngram indexes have a more
-//! lenient syntax without errors. With an ngram index, each word is a phrase of its n-grams.
+//! In natural language mode, only quotes and a separate `*` are special. MyISAM tables and ngram indexes have
+//! a more lenient syntax without errors. With an ngram index, each word is a phrase of its n-grams.
 //!
 //! The result lists the clauses in the order in which InnoDB applies them, because the outcome depends on it.
 
@@ -194,8 +194,8 @@ struct Parser<'q, 'a> {
 }
 
 impl<'q> Parser<'q, '_> {
-    /// Parses the clauses of the query, or those of a group and its closing parenthesis. Returns `None` if there
-    /// are no lexemes.
+    /// Parses the clauses of the query, or those of a group and its closing parenthesis. Returns `None` if
+    /// there are no lexemes.
     fn clauses(&mut self, depth: usize) -> Result<Option<Vec<(Operator, Operand<'q>)>>> {
         check_depth(depth)?;
         let mut clauses: Option<Clauses<'q>> = None;
@@ -287,15 +287,15 @@ fn unexpected(lexeme: Option<Lexeme<'_>>, expected: Option<&str>) -> Error {
 /// The parser of boolean queries for a MyISAM table or an ngram index.
 struct LenientParser<'q, 'a> {
     rest: &'q str,
-    /// Whether the last character, apart from operators and parentheses, was a space. Only then is an operator
-    /// recognized.
+    /// Whether the last character, apart from operators and parentheses, was a space. Only then is an
+    /// operator recognized.
     follows_space: bool,
     analyzer: Analyzer<'a>,
 }
 
 impl<'q> LenientParser<'q, '_> {
-    /// Parses the clauses of the query, or those of a group and its closing parenthesis. Returns `None` if the
-    /// parentheses are unbalanced, in which case a query of an ngram index finds nothing.
+    /// Parses the clauses of the query, or those of a group and its closing parenthesis. Returns `None` if
+    /// the parentheses are unbalanced, in which case a query of an ngram index finds nothing.
     fn clauses(&mut self, depth: usize) -> Result<Option<Vec<(Operator, Operand<'q>)>>> {
         check_depth(depth)?;
         let is_ngram = matches!(self.analyzer.options.parser, FullTextParser::Ngram);

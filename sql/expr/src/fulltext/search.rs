@@ -5,17 +5,17 @@
 //! idf       = log10(rows / documents with the word)
 //! ```
 //!
-//! The adjustment is -1, 0 or 1, from the operators `<`, `>` and `~`. As in InnoDB, the documents of a word are
-//! counted again each time that the query looks it up, and a prefix is one word whose frequency is that of its
-//! first term in the document.
+//! The adjustment is -1, 0 or 1, from the operators `<`, `>` and `~`. As in InnoDB, the documents of a word
+//! are counted again each time that the query looks it up, and a prefix is one word whose frequency is that
+//! of its first term in the document.
 //!
-//! One evaluator serves postings that were read from the index and postings that are derived from a row's text, so
-//! both give the same relevance. A search proceeds as follows:
+//! One evaluator serves postings that were read from the index and postings that are derived from a row's
+//! text, so both give the same relevance. A search proceeds as follows:
 //!
 //! 1. Read the postings of [`Search::terms`].
 //! 2. Pass the text of the [`Search::phrase_candidates`] to [`Search::verify_phrases`].
-//! 3. For query expansion, pass the text of the documents from [`Search::begin_expansion`] to [`Search::expand`],
-//!    and read the postings of the new terms.
+//! 3. For query expansion, pass the text of the documents from [`Search::begin_expansion`] to
+//!    [`Search::expand`], and read the postings of the new terms.
 //! 4. Call [`Search::rank`]. From then on, [`Search::relevance`] scores any text.
 
 use std::collections::BTreeMap;
@@ -154,8 +154,8 @@ impl Phrase {
         self.sequence.len() > 1
     }
 
-    /// Returns whether the phrase occurs in a document, given as the term of each token of each column. Only a
-    /// proximity search continues from one column to the next.
+    /// Returns whether the phrase occurs in a document, given as the term of each token of each column. Only
+    /// a proximity search continues from one column to the next.
     fn occurs_in(&self, columns: &[Vec<Option<usize>>]) -> bool {
         checkpoint(columns.iter().map(Vec::len).sum());
         if self.distance == 0 {
@@ -293,7 +293,8 @@ impl Search {
         self.add_term(key, is_prefix.then(|| analyzer.prefix_key(token)))
     }
 
-    /// Returns the index of the term with this key, or of the prefix with the same text. Adds it if it is new.
+    /// Returns the index of the term with this key, or of the prefix with the same text. Adds it if it is
+    /// new.
     fn add_term(&mut self, key: Vec<u8>, prefix: Option<Vec<u8>>) -> usize {
         checkpoint(1);
         let word = *self.words_by_key.entry(key.clone()).or_insert_with(|| {
@@ -371,8 +372,8 @@ impl Search {
         }
     }
 
-    /// Computes the weights of the words for a table of `rows` rows. Returns the documents whose relevance is not
-    /// 0, in ascending order.
+    /// Computes the weights of the words for a table of `rows` rows. Returns the documents whose relevance is
+    /// not 0, in ascending order.
     pub fn rank<D: Ord + Clone>(&mut self, postings: &Postings<D>, rows: u64) -> Vec<(D, f32)> {
         let had_documents = self.observe(postings);
         let mut per_term = vec![0; self.terms.len()];
@@ -497,8 +498,8 @@ impl Search {
         self.evaluate(&self.clauses, document, trace)
     }
 
-    /// Returns the adjustment of a document's relevance, or `None` if the clauses do not find it. If they do, its
-    /// words are appended to `trace.matched`.
+    /// Returns the adjustment of a document's relevance, or `None` if the clauses do not find it. If they do,
+    /// its words are appended to `trace.matched`.
     fn evaluate<D>(&self, clauses: &[Clause], document: &Document<'_, D>, trace: &mut Trace) -> Option<i8> {
         checkpoint(clauses.len());
         let start = trace.matched.len();

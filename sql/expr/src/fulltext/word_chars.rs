@@ -1,7 +1,7 @@
 //! The characters that words consist of: the underscore, and what MySQL classifies as a letter or a digit.
 //!
-//! MySQL's classes predate current versions of Unicode and end with the Basic Multilingual Plane. They decide what
-//! an index stores, so they must not change with the Unicode tables of the standard library.
+//! MySQL's classes predate current versions of Unicode and end with the Basic Multilingual Plane. They decide
+//! what an index stores, so they must not change with the Unicode tables of the standard library.
 
 /// Returns whether `c` can be part of a word.
 #[inline]

@@ -230,8 +230,8 @@ fn merge_all(ctx: &EvalContext, args: &[&Expr], operation: &str, for_comparison:
     Ok(merged)
 }
 
-/// Gives coercible parameters the collation of another coercible operand, such as a view's literal, because MySQL
-/// derives the type of a `?` from the other operands.
+/// Gives coercible parameters the collation of another coercible operand, such as a view's literal, because
+/// MySQL derives the type of a `?` from the other operands.
 fn adapt_params(args: &[&Expr], derivations: &mut [Derivation]) {
     let is_param = |i: usize| matches!(args[i], Expr::Param { .. });
     let is_coercible = |derived: &Derivation| derived.coercibility == Coercibility::Coercible;
@@ -282,8 +282,8 @@ fn check_convertible(arg: &Expr, source: &Derivation, to: Collation) -> Result<(
     if source.ascii { Ok(()) } else { check_encodable(text, source.collation.charset(), to.charset()) }
 }
 
-/// Makes a coercible string fail with error 3854 if it has a character that the aggregated `collation` lacks, and
-/// that would therefore equal `?`. Literals have been checked by the aggregation.
+/// Makes a coercible string fail with error 3854 if it has a character that the aggregated `collation` lacks,
+/// and that would therefore equal `?`. Literals have been checked by the aggregation.
 #[must_use]
 pub fn coerce(expr: Expr, collation: Collation) -> Expr {
     const SUPPLEMENTARY: char = '\u{10000}';

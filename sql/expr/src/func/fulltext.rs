@@ -1,8 +1,8 @@
 //! `MATCH … AGAINST`, as the call `match(search, columns…)` or `match(search, primary key)`.
 //!
-//! `search` is a parameter that holds the search string. The executor runs the search before the statement and
-//! registers a [`Scorer`] under the parameter's slot. The first form scores the text of any row, however that row
-//! was read. The second form looks the row up in the result of the search.
+//! `search` is a parameter that holds the search string. The executor runs the search before the statement
+//! and registers a [`Scorer`] under the parameter's slot. The first form scores the text of any row, however
+//! that row was read. The second form looks the row up in the result of the search.
 
 use std::sync::Arc;
 
@@ -54,8 +54,8 @@ pub fn as_match(expr: &Expr) -> Option<(usize, &[Expr])> {
     }
 }
 
-/// Returns the `MATCH` whose relevance a condition requires not to be 0: the condition itself, or an operand that
-/// must exceed a literal.
+/// Returns the `MATCH` whose relevance a condition requires not to be 0: the condition itself, or an operand
+/// that must exceed a literal.
 #[must_use]
 pub fn required_match(condition: &Expr) -> Option<&Expr> {
     let number = |expr: &Expr| match expr {

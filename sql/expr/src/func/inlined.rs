@@ -1,7 +1,7 @@
 //! The body of an inlined stored function: `inlined_function(expr, name)`.
 //!
-//! It evaluates `expr` and converts the value to the result type as a RETURN statement does. In strict mode a bad
-//! value is therefore an error, also in a SELECT.
+//! It evaluates `expr` and converts the value to the result type as a RETURN statement does. In strict mode a
+//! bad value is therefore an error, also in a SELECT.
 
 use arrow::array::{Array, Int64Array};
 use rutile_error::Result;

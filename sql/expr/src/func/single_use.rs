@@ -1,8 +1,8 @@
 //! Single evaluation of volatile operands.
 //!
-//! BETWEEN, IN and row comparisons are rewritten to several comparisons that repeat an operand. A volatile operand,
-//! such as `RAND()` or a stored function, must still be evaluated once per row. It is therefore saved first, and the
-//! comparisons read the saved value.
+//! BETWEEN, IN and row comparisons are rewritten to several comparisons that repeat an operand. A volatile
+//! operand, such as `RAND()` or a stored function, must still be evaluated once per row. It is therefore
+//! saved first, and the comparisons read the saved value.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -46,8 +46,8 @@ fn sequence(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue>
     Ok(EvalValue::Array(results.finish()))
 }
 
-/// Builds an expression with `rewrite`, which may repeat the operands that it is given. Each volatile operand is
-/// evaluated once per row, before the rest of the expression.
+/// Builds an expression with `rewrite`, which may repeat the operands that it is given. Each volatile operand
+/// is evaluated once per row, before the rest of the expression.
 ///
 /// # Errors
 ///

@@ -1,7 +1,7 @@
 //! Calls of on-demand subqueries: `subquery(slot, outer values…)`.
 //!
-//! `slot` identifies one of the statement's subquery plans or stored functions. Running a plan is asynchronous, so the ordinary
-//! evaluator cannot evaluate such a call. The executor uses an
+//! `slot` identifies one of the statement's subquery plans or stored functions. Running a plan is
+//! asynchronous, so the ordinary evaluator cannot evaluate such a call. The executor uses an
 //! [`Evaluation`](crate::expr::resumable::Evaluation), which suspends when it reaches the call.
 
 use rutile_error::{Error, Result};

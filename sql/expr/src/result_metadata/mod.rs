@@ -1,9 +1,9 @@
-//! Result metadata: the type, length and nullability of a result column as MySQL derives them. They are reported
-//! to clients, and define the columns of views and of CREATE TABLE … SELECT.
+//! Result metadata: the type, length and nullability of a result column as MySQL derives them. They are
+//! reported to clients, and define the columns of views and of CREATE TABLE … SELECT.
 //!
 //! Metadata refines the type that an expression is evaluated in. It may name another type of the same family,
-//! such as TINYINT for a BIGINT, but never one whose values are written differently. Evaluation does not depend
-//! on it.
+//! such as TINYINT for a BIGINT, but never one whose values are written differently. Evaluation does not
+//! depend on it.
 //!
 //! As in MySQL, the same value is described differently according to its [`Origin`]:
 //!
@@ -46,7 +46,8 @@ pub enum Origin {
     Temporary,
     /// A column of a UNION. It is reported like `Temporary`, but keeps its length in a further UNION.
     SetOperation,
-    /// MIN or MAX of a table column, or a stored function: an expression that is materialized with the column's definition.
+    /// MIN or MAX of a table column, or a stored function: an expression that is materialized with the
+    /// column's definition.
     MinMax,
     /// Any other expression.
     Expression,
@@ -194,7 +195,8 @@ impl MetadataScope {
         MetadataScope { strict, ..MetadataScope::default() }
     }
 
-    /// Records the metadata of a column or of a subquery result. Other expressions are described by their parts.
+    /// Records the metadata of a column or of a subquery result. Other expressions are described by their
+    /// parts.
     pub fn record(&mut self, reference: &Expr, metadata: Metadata) {
         if let Expr::Column { index, .. } = reference {
             self.columns.insert(*index, metadata);

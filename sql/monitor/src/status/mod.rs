@@ -1,7 +1,7 @@
 //! Status counters, as in SHOW STATUS, and table I/O counts.
 //!
-//! Each session counts in its own [`StatusCounters`], so counting causes no contention. A global value is the sum
-//! over the current sessions and those that have ended.
+//! Each session counts in its own [`StatusCounters`], so counting causes no contention. A global value is the
+//! sum over the current sessions and those that have ended.
 
 mod commands;
 
@@ -74,7 +74,8 @@ pub fn statement_kind(command: Option<Counter>) -> &'static str {
     command.map_or("other", |command| NAMES[command as usize].trim_start_matches("Com_"))
 }
 
-/// Returns the names of MySQL's status variables for things that Rutile does not have. Their value is always 0.
+/// Returns the names of MySQL's status variables for things that Rutile does not have. Their value is
+/// always 0.
 pub fn not_applicable() -> impl Iterator<Item = &'static str> {
     include_str!("not_applicable.txt").split_ascii_whitespace()
 }

@@ -22,8 +22,8 @@ use super::udaf::{Udaf, state_bytes};
 use super::{AggregateCall, ResolvedAggregate};
 use crate::error::to_datafusion;
 
-/// Resolves GROUP_CONCAT. The first resolved argument is the concatenated string, and the sort keys follow. With
-/// DISTINCT, the last argument is a key that is equal for duplicates.
+/// Resolves GROUP_CONCAT. The first resolved argument is the concatenated string, and the sort keys follow.
+/// With DISTINCT, the last argument is a key that is equal for duplicates.
 ///
 /// # Errors
 ///

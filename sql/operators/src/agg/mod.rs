@@ -1,7 +1,7 @@
 //! Aggregate functions with MySQL's result types, as implementations of DataFusion's accumulator traits.
 //!
-//! A store sends the partial state of an aggregate to a SQL server, which may run another release. The number, order
-//! and types of the state's columns must therefore not change.
+//! A store sends the partial state of an aggregate to a SQL server, which may run another release. The
+//! number, order and types of the state's columns must therefore not change.
 
 mod bits;
 mod count;

@@ -42,7 +42,8 @@ impl Udaf {
         Udaf::per_group(name, result, vec![DataType::Binary], new)
     }
 
-    /// Returns a function that has an accumulator for each group, whose state has columns of the types `state`.
+    /// Returns a function that has an accumulator for each group, whose state has columns of the types
+    /// `state`.
     pub fn per_group<A: Accumulator + 'static>(
         name: &'static str,
         result: DataType,

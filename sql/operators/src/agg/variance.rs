@@ -1,8 +1,8 @@
 //! VAR_POP, VAR_SAMP, STDDEV_POP and STDDEV_SAMP, and their synonyms.
 //!
-//! Values are added with Welford's algorithm, as in MySQL. Partial results are merged with the formula of Chan, Golub
-//! and LeVeque, "Updating Formulae and a Pairwise Algorithm for Computing Sample Variances" (1979). The partial state
-//! has one column for each field of [`Moments`].
+//! Values are added with Welford's algorithm, as in MySQL. Partial results are merged with the formula of
+//! Chan, Golub and LeVeque, "Updating Formulae and a Pairwise Algorithm for Computing Sample Variances"
+//! (1979). The partial state has one column for each field of [`Moments`].
 
 use std::sync::Arc;
 

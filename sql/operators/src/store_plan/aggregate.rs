@@ -40,8 +40,9 @@ pub struct Grouping {
     computed_input: Option<Arc<ComputedInput>>,
 }
 
-/// The columns that a grouping reads instead of the input rows: its keys, and then the arguments of all calls. They are
-/// computed beforehand, in parallel or so that DISTINCT can remove duplicates without evaluating anything twice.
+/// The columns that a grouping reads instead of the input rows: its keys, and then the arguments of all
+/// calls. They are computed beforehand, in parallel or so that DISTINCT can remove duplicates without
+/// evaluating anything twice.
 pub struct ComputedInput {
     /// The expressions that compute the columns from the input rows.
     pub exprs: Arc<[Expr]>,
@@ -93,8 +94,8 @@ pub(super) struct GroupAggregate {
 }
 
 impl Grouping {
-    /// Resolves the keys and calls against the `input` schema. With DISTINCT calls, the caller must convert the rows; see
-    /// [`Grouping::computed_input`].
+    /// Resolves the keys and calls against the `input` schema. With DISTINCT calls, the caller must convert
+    /// the rows; see [`Grouping::computed_input`].
     ///
     /// # Errors
     ///

@@ -1,10 +1,10 @@
-//! Aggregation algorithms that are cheaper than DataFusion's operator to start or to run, but cannot spill. They
-//! use the same accumulators and states.
+//! Aggregation algorithms that are cheaper than DataFusion's operator to start or to run, but cannot spill.
+//! They use the same accumulators and states.
 //!
 //! - Aggregation without keys: one accumulator per call.
 //! - Stream aggregation: the input is ordered by the keys, so a group is complete when the next one starts.
-//! - Hash aggregation: in dictionary-encoded batches, rows with the same codes belong to the same group, so only
-//!   one of them is hashed.
+//! - Hash aggregation: in dictionary-encoded batches, rows with the same codes belong to the same group, so
+//!   only one of them is hashed.
 
 use std::sync::Arc;
 
@@ -55,8 +55,8 @@ impl Grouping {
         Ok(run(SingleGroup { grouping: self, phase, schema, accumulators, memory }, rows))
     }
 
-    /// Runs a phase as hash aggregation over batches that may be dictionary-encoded. Requires at least one key.
-    /// Only the partial phase can have more groups than fit in memory.
+    /// Runs a phase as hash aggregation over batches that may be dictionary-encoded. Requires at least one
+    /// key. Only the partial phase can have more groups than fit in memory.
     ///
     /// # Errors
     ///

@@ -138,8 +138,8 @@ pub fn can_push_down(expr: &Expr) -> bool {
 /// Returns true if the partial phase of the aggregate can be pushed down.
 #[must_use]
 pub fn can_push_down_aggregate(call: &AggregateCall) -> bool {
-    // DISTINCT must see all rows of a group. The states of GROUP_CONCAT, ST_Collect and the JSON aggregates hold all
-    // values, so pushdown would save nothing.
+    // DISTINCT must see all rows of a group. The states of GROUP_CONCAT, ST_Collect and the JSON aggregates
+    // hold all values, so pushdown would save nothing.
     !call.distinct
         && !["group_concat", "json_arrayagg", "json_objectagg", "st_collect"]
             .iter()

@@ -459,7 +459,8 @@ pub struct AlterTable {
 }
 
 impl AlterTable {
-    /// Returns the table's name after the statement. Its database is the default for the parents of new foreign keys.
+    /// Returns the table's name after the statement. Its database is the default for the parents of new
+    /// foreign keys.
     pub fn final_name(&self) -> &ObjectName {
         let renamed = self.actions.iter().rev().find_map(|action| match action {
             AlterAction::RenameTable(to) => Some(to),

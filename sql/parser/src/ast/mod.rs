@@ -1,10 +1,10 @@
 //! The abstract syntax tree (AST) of one SQL statement, exactly as written: names are not resolved and types
 //! are not inferred.
 //!
-//! Identifiers keep their original case, except that [`NameCase::Lowercase`](crate::NameCase) converts the names of
-//! databases and tables outside FROM clauses. Everything derived from the source text
-//! (titles of unnamed result columns, text of default expressions) is stored in the tree, so later stages do
-//! not need the source.
+//! Identifiers keep their original case, except that [`NameCase::Lowercase`](crate::NameCase) converts the
+//! names of databases and tables outside FROM clauses. Everything derived from the source text (titles of
+//! unnamed result columns, text of default expressions) is stored in the tree, so later stages do not need
+//! the source.
 
 mod admin;
 mod backup;

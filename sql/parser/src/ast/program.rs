@@ -200,7 +200,8 @@ pub struct Instruction {
     pub scope: usize,
 }
 
-/// The operation of an [`Instruction`]. `fragment` indexes `Program::fragments`; targets index `Program::instructions`.
+/// The operation of an [`Instruction`]. `fragment` indexes `Program::fragments`; targets index
+/// `Program::instructions`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Operation {
     Execute {

@@ -95,8 +95,8 @@ pub(crate) struct Parser<'a> {
     pub secrets: Option<Secrets>,
 }
 
-/// A saved parser position for backtracking. Rules backtrack over a flat sequence of tokens only: parsing a nested
-/// rule twice would take exponential time.
+/// A saved parser position for backtracking. Rules backtrack over a flat sequence of tokens only: parsing a
+/// nested rule twice would take exponential time.
 #[derive(Clone, Copy)]
 pub(crate) struct Mark<'a> {
     lexer: Lexer<'a>,

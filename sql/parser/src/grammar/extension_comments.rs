@@ -1,7 +1,8 @@
 //! The check that an [extension comment](crate::extension) holds only the clauses that it names.
 //!
-//! MySQL ignores these comments and keeps them, in its binary log and in the bodies of stored programs. Any account of a
-//! MySQL server could otherwise hide SQL in one, which would run when an administrator loads a dump of that server.
+//! MySQL ignores these comments and keeps them, in its binary log and in the bodies of stored programs. Any
+//! account of a MySQL server could otherwise hide SQL in one, which would run when an administrator loads a
+//! dump of that server.
 
 use std::ops::Range;
 
@@ -43,7 +44,8 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Checks that `contents` has only whole clauses of the extensions that `opening` names, and commas beside them.
+    /// Checks that `contents` has only whole clauses of the extensions that `opening` names, and commas
+    /// beside them.
     fn check_clauses(&self, opening: &[u8], contents: Range<usize>) -> Result<()> {
         let text = &self.src[..contents.end];
         let mut lexer = Lexer::new(text, self.options).starting_at(contents.start);

@@ -117,13 +117,15 @@ pub fn parse_accounts(text: &str) -> Result<Vec<ast::AccountRef>> {
     if parser.is(Tok::Eof) { Ok(accounts) } else { Err(parser.error()) }
 }
 
-/// Returns the spans of the statements that MySQL lacks in the definition of a stored program, or none if it is invalid.
+/// Returns the spans of the statements that MySQL lacks in the definition of a stored program, or none if it
+/// is invalid.
 pub fn extension_statements(definition: &[u8], options: ParseOptions) -> Vec<Range<usize>> {
     let mut parser = Parser::new(definition, options);
     if parser.statement().is_ok() { parser.extension_statements } else { Vec::new() }
 }
 
-/// Returns the offset of the token after the `AS OF TIMESTAMP` clause of a table at the start of `sql`, if there is one.
+/// Returns the offset of the token after the `AS OF TIMESTAMP` clause of a table at the start of `sql`, if
+/// there is one.
 pub fn as_of_clause_len(sql: &[u8], options: ParseOptions) -> Option<usize> {
     let mut parser = Parser::new(sql, options);
     parser.table_as_of().ok()??;

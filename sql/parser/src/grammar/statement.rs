@@ -359,8 +359,8 @@ impl Parser<'_> {
         Ok(Some(HistogramClause { columns, buckets: Some(buckets) }))
     }
 
-    /// `CACHE INDEX tables IN DEFAULT | LOAD INDEX INTO CACHE tables`. Only MyISAM has key caches, so the lists of
-    /// partitions and indexes are not kept.
+    /// `CACHE INDEX tables IN DEFAULT | LOAD INDEX INTO CACHE tables`. Only MyISAM has key caches, so the
+    /// lists of partitions and indexes are not kept.
     fn key_cache(&mut self, verb: MaintenanceOp) -> Result<Statement> {
         self.bump();
         let is_preload = verb == MaintenanceOp::PreloadKeys;

@@ -1,8 +1,9 @@
 //! Converts a statement from the character set of its client to UTF-8.
 //!
-//! **Invariant:** the result has the tokens that MySQL reads from the original, or does not parse. That takes care, because
-//! the second byte of a character can look like a backslash or a backtick, some characters convert to punctuation, and some
-//! character sets have a second space. The text is therefore converted one token at a time.
+//! **Invariant:** the result has the tokens that MySQL reads from the original, or does not parse. That takes
+//! care, because the second byte of a character can look like a backslash or a backtick, some characters
+//! convert to punctuation, and some character sets have a second space. The text is therefore converted one
+//! token at a time.
 
 use std::borrow::Cow;
 
@@ -14,7 +15,8 @@ use crate::options::ParseOptions;
 /// A byte that is invalid in UTF-8, so that the parser refuses a name which has it.
 const INVALID_BYTE: u8 = 0xff;
 
-/// Converts text from [`ParseOptions::charset`]. A string that is invalid in it may be binary, and keeps its bytes.
+/// Converts text from [`ParseOptions::charset`]. A string that is invalid in it may be binary, and keeps its
+/// bytes.
 pub fn to_utf8(sql: &[u8], options: ParseOptions) -> Cow<'_, [u8]> {
     let Some(charset) = options.charset.filter(|_| !sql.is_ascii()) else { return Cow::Borrowed(sql) };
     let converter = Converter { charset, options: ParseOptions { charset: None, ..options } };
@@ -77,7 +79,8 @@ impl Converter {
             binary.extend_from_slice(unit);
             match (self.charset, unit) {
                 (_, [0x80..=0xff, b'\\']) if has_escapes => binary.push(b'\\'),
-                // These characters convert to a backslash or a quote, which must be doubled to stand for itself.
+                // These characters convert to a backslash or a quote, which must be doubled to stand for
+                // itself.
                 (Charset::Sjis, [0x81, 0x5f]) | (Charset::Ujis, [0xa1, 0xc0]) if has_escapes => {
                     convertible.extend_from_slice(unit);
                 }

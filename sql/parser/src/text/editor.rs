@@ -4,8 +4,8 @@
 //! [`Tok::Eof`]. Reads see the tokens as they were before the edits. Comments stay, including the markers of
 //! version comments.
 //!
-//! **Invariant:** an edit changes no other token. Where new text would merge with its neighbour into one token or into the
-//! start of a comment, a space separates them.
+//! **Invariant:** an edit changes no other token. Where new text would merge with its neighbour into one
+//! token or into the start of a comment, a space separates them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -135,8 +135,8 @@ impl TokenEditor {
         }
     }
 
-    /// Returns the parts of a quoted identifier, or of a host or user variable that is quoted like one: its `@` or else the
-    /// empty string, and the name without quotes.
+    /// Returns the parts of a quoted identifier, or of a host or user variable that is quoted like one: its
+    /// `@` or else the empty string, and the name without quotes.
     pub fn quoted_name(&self, at: usize) -> Option<(&'static str, String)> {
         let prefix = if self.has_kind(at, Tok::UserVar) { "@" } else { "" };
         let [quote, name @ .., _] = &self.bytes(at)[prefix.len()..] else { return None };
@@ -230,7 +230,8 @@ impl TokenEditor {
         self.edits.entry(at).or_default()
     }
 
-    /// Replaces tokens with `text`, which must consist of whole tokens and comments. Their comments follow it.
+    /// Replaces tokens with `text`, which must consist of whole tokens and comments. Their comments follow
+    /// it.
     pub fn replace(&mut self, span: Span, text: &str) {
         for at in span.start..span.end.min(self.end()) {
             self.edit(at).replacement = Some(if at == span.start { text.to_owned() } else { String::new() });
@@ -256,8 +257,9 @@ impl TokenEditor {
         self.edit(at).suffix.push_str(text);
     }
 
-    /// Puts backticks around the names whose end others would miss. MySQL 8.1 and later take `$a$` for the start of a string,
-    /// and the `mysql` client takes the backslash in `"a\"` for an escape, even under `ANSI_QUOTES`.
+    /// Puts backticks around the names whose end others would miss. MySQL 8.1 and later take `$a$` for the
+    /// start of a string, and the `mysql` client takes the backslash in `"a\"` for an escape, even under
+    /// `ANSI_QUOTES`.
     pub fn quote_ambiguous_names(&mut self) {
         for at in 0..self.end() {
             let name = match self.bytes(at) {
@@ -284,7 +286,8 @@ impl TokenEditor {
         span.all(|at| self.replacement(at) == Some(""))
     }
 
-    /// Returns the edited text of a span, with a space in place of its comments, so that it can be used elsewhere.
+    /// Returns the edited text of a span, with a space in place of its comments, so that it can be used
+    /// elsewhere.
     pub fn text(&self, span: Span) -> String {
         let mut output = Output::default();
         for at in span.start..span.end.min(self.end()) {
@@ -360,7 +363,8 @@ impl Output {
     }
 }
 
-/// Returns whether the last byte of one token and the first of the next would be read differently side by side.
+/// Returns whether the last byte of one token and the first of the next would be read differently side by
+/// side.
 fn would_merge(last: u8, first: u8) -> bool {
     match (last, first) {
         (b'\'' | b'"' | b'`' | b'-', _) => first == last,

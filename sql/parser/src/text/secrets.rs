@@ -1,11 +1,12 @@
-//! Redaction of passwords, hashes and credentials in the statements that are logged or shown to other sessions.
+//! Redaction of passwords, hashes and credentials in the statements that are logged or shown to other
+//! sessions.
 //!
-//! The grammar marks the literals that are secret. It does so when a text is about to be shown, with the options of the parse
-//! that ran it, so that other statements pay nothing. Any part of a text that does not parse may be a secret, so only the
-//! start of its digest is shown.
+//! The grammar marks the literals that are secret. It does so when a text is about to be shown, with the
+//! options of the parse that ran it, so that other statements pay nothing. Any part of a text that does not
+//! parse may be a secret, so only the start of its digest is shown.
 //!
-//! No grammar can tell that a value will become dynamic SQL. As a precaution, a string that looks like a part of a statement
-//! with a secret is hidden too.
+//! No grammar can tell that a value will become dynamic SQL. As a precaution, a string that looks like a part
+//! of a statement with a secret is hidden too.
 
 use std::borrow::Cow;
 
@@ -26,12 +27,14 @@ const PLAIN_STARTS: [&str; 11] =
 /// One of these precedes every secret.
 const MARKERS: [&str; 3] = ["identified", "password", "://"];
 
-/// Returns a statement, or the body of an event, without its secrets. `options` are those with which it was parsed.
+/// Returns a statement, or the body of an event, without its secrets. `options` are those with which it was
+/// parsed.
 pub fn redact(sql: &[u8], options: ParseOptions) -> Cow<'_, [u8]> {
     redact_start(sql, options, usize::MAX)
 }
 
-/// Returns the first `bytes_max` bytes of a [redacted](redact) text. The rest of a query or of DML is not even read.
+/// Returns the first `bytes_max` bytes of a [redacted](redact) text. The rest of a query or of DML is not
+/// even read.
 pub fn redact_start(sql: &[u8], options: ParseOptions, bytes_max: usize) -> Cow<'_, [u8]> {
     let first = Lexer::new(sql, options).next_token();
     let first = &sql[first.start..first.end];
@@ -85,7 +88,8 @@ fn redact_plain(sql: &[u8], options: ParseOptions) -> Vec<u8> {
     hide(&sql[..end], options, &secrets)
 }
 
-/// Redacts the first statement, or else a compound statement. Returns `None` if the text is neither, or is too long.
+/// Redacts the first statement, or else a compound statement. Returns `None` if the text is neither, or is
+/// too long.
 fn redact_parsed(sql: &[u8], options: ParseOptions) -> Option<Vec<u8>> {
     if tokenize(sql, options).nth(TOKENS_MAX).is_some() {
         return None;
@@ -180,7 +184,8 @@ fn without_credentials(literal: &str) -> Option<String> {
     })
 }
 
-/// Returns the digest text up to the first marker. After that, a password without its quotes would pass for a name.
+/// Returns the digest text up to the first marker. After that, a password without its quotes would pass for a
+/// name.
 fn digest_start(sql: &[u8], options: ParseOptions) -> String {
     match MARKERS.iter().filter_map(|marker| Some(find(sql, marker)? + marker.len())).min() {
         Some(end) => Digest::new(&sql[..end], options).text() + " ...",

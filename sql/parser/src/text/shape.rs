@@ -1,7 +1,7 @@
 //! Statement shapes, by which the plan cache finds a statement without parsing it.
 //!
-//! A scan of the tokens splits the text into a key and arguments. Texts with the same key differ only in their
-//! arguments, and have the same syntax tree apart from literals and the names of columns.
+//! A scan of the tokens splits the text into a key and arguments. Texts with the same key differ only in
+//! their arguments, and have the same syntax tree apart from literals and the names of columns.
 //!
 //! | Argument | Example | The key keeps |
 //! |---|---|---|
@@ -88,8 +88,8 @@ pub fn list_capacity(length: usize) -> usize {
 }
 
 impl Shape {
-    /// Scans the first statement of `sql`. The key starts with `namespace`. The literals of a prepared statement
-    /// stay in its key. Returns `None` unless the statement is a query, DML or transaction control.
+    /// Scans the first statement of `sql`. The key starts with `namespace`. The literals of a prepared
+    /// statement stay in its key. Returns `None` unless the statement is a query, DML or transaction control.
     pub fn scan(sql: &[u8], options: ParseOptions, namespace: &[u8], is_prepared: bool) -> Option<Shape> {
         let mut lexer = Lexer::new(sql, options);
         let token = lexer.next_token();
@@ -121,8 +121,8 @@ impl Shape {
         Scanner { sql, lexer, token, previous_end: token.start, copied, keeps_comments, shape }.statement()
     }
 
-    /// Parses the scanned text so that literals carry their positions. Also returns, for each argument, whether
-    /// it is part of the name of a column.
+    /// Parses the scanned text so that literals carry their positions. Also returns, for each argument,
+    /// whether it is part of the name of a column.
     ///
     /// # Errors
     ///
@@ -141,7 +141,8 @@ impl Shape {
         Ok((statement, is_in_title))
     }
 
-    /// Returns the position of the literal with exactly this span. Of several rows, only the first has positions.
+    /// Returns the position of the literal with exactly this span. Of several rows, only the first has
+    /// positions.
     fn position(&self, span: Range<usize>) -> Option<LiteralPosition> {
         let index = self.literals.binary_search_by_key(&span.start, |literal| literal.span.start).ok()?;
         let number = self.arguments.partition_point(|argument| argument.literals.end <= index);
@@ -175,8 +176,8 @@ impl Shape {
         is_decimal.then(|| std::str::from_utf8(text).ok())?
     }
 
-    /// Returns the contents of one literal of an argument if it is in single quotes and has only ASCII characters, none
-    /// of them escaped.
+    /// Returns the contents of one literal of an argument if it is in single quotes and has only ASCII
+    /// characters, none of them escaped.
     pub fn ascii_string<'t>(&self, sql: &'t [u8], argument: usize, element: usize) -> Option<&'t str> {
         let contents = self.literal_text(sql, argument, element).strip_prefix(b"'")?.strip_suffix(b"'")?;
         let is_plain = contents.is_ascii() && memchr::memchr2(b'\'', b'\\', contents).is_none();

@@ -9,8 +9,8 @@
 //! runs.
 //!
 //! `Binder` holds the recursion over queries and expressions. Each of its fields owns one concern, such as
-//! `ids::IdAllocator` or `uses::UseRecorder`. Statements (`dml`), views, windows and table definitions are bound
-//! by functions that call the binder.
+//! `ids::IdAllocator` or `uses::UseRecorder`. Statements (`dml`), views, windows and table definitions are
+//! bound by functions that call the binder.
 
 mod builder;
 mod column_facts;

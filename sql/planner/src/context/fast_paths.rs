@@ -28,7 +28,8 @@ pub enum FastPath {
     InlinedFunctions,
     /// Expressions of stored programs are evaluated without a plan.
     DirectExpressions,
-    /// Small inputs are sorted and grouped without DataFusion's operators, and joined in the order of a nested loop.
+    /// Small inputs are sorted and grouped without DataFusion's operators, and joined in the order of a
+    /// nested loop.
     SmallInputs,
     /// A hash join looks up or filters its probe side by the keys of its build side.
     AdaptiveJoins,

@@ -1,9 +1,9 @@
 //! Nested loop joins: rewrites a join so that its inner side is read only where an outer row can match.
 //!
 //! An index join looks up equal keys in batches. Any other join can become an Apply, whose inner plan (the
-//! *probe*) has the join conditions as filters and the outer values as parameters. A probe can use every access
-//! path of a query with constants: ranges, index merge, `<=>`, and joins of its own. For a semi or anti join it
-//! stops at the first match.
+//! *probe*) has the join conditions as filters and the outer values as parameters. A probe can use every
+//! access path of a query with constants: ranges, index merge, `<=>`, and joins of its own. For a semi or
+//! anti join it stops at the first match.
 
 use rutile_expr::{EvalContext, Expr, registry};
 use rutile_types::FieldType;

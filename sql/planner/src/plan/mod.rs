@@ -149,7 +149,8 @@ pub struct AsOf {
 pub struct TableUse {
     pub db: String,
     pub table: Arc<TableInfo>,
-    /// Set if the table is read `AS OF TIMESTAMP`. `db` and `table` are then the name and the definition at that time.
+    /// Set if the table is read `AS OF TIMESTAMP`. `db` and `table` are then the name and the definition at
+    /// that time.
     pub as_of: Option<Arc<AsOf>>,
     /// The view definer who needs the privileges, or `None` for the session's account.
     pub definer: Option<Definer>,

@@ -10,8 +10,8 @@ use crate::shape::rings;
 
 /// The minimum bounding rectangle of a shape.
 ///
-/// On the ellipsoid it is in degrees, and includes the bulge of geodesic edges and any pole inside a polygon. It
-/// has the narrowest possible range of longitudes, which may cross the antimeridian.
+/// On the ellipsoid it is in degrees, and includes the bulge of geodesic edges and any pole inside a polygon.
+/// It has the narrowest possible range of longitudes, which may cross the antimeridian.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Bounds {
     /// If the rectangle crosses the antimeridian, its eastern side is beyond 180.

@@ -1,8 +1,8 @@
 //! `ST_Buffer` and `ST_Buffer_Strategy`.
 //!
 //! Each member gets a closed offset curve, and the buffer is the area around which the curves wind (Chen and
-//! McMains, "Polygon Offsetting by Computing Winding Numbers", 2005). The buffer of the `geo` crate is not used,
-//! because the strategies prescribe the number and the positions of the vertices.
+//! McMains, "Polygon Offsetting by Computing Winding Numbers", 2005). The buffer of the `geo` crate is not
+//! used, because the strategies prescribe the number and the positions of the vertices.
 
 use std::cmp::Ordering;
 use std::f64::consts::{FRAC_PI_2, PI, TAU};
@@ -23,8 +23,9 @@ use crate::srs::Srs;
 const STRATEGY_NAMES: [&str; 6] =
     ["end_round", "end_flat", "join_round", "join_miter", "point_circle", "point_square"];
 const DEFAULT_POINTS_PER_CIRCLE: usize = 32;
-/// The number of edges or points above which their curves are filled in bands that are then united. The curve of a
-/// long rough line crosses itself a quadratic number of times, but only the outlines of the bands are kept.
+/// The number of edges or points above which their curves are filled in bands that are then united. The curve
+/// of a long rough line crosses itself a quadratic number of times, but only the outlines of the bands are
+/// kept.
 const SINGLE_FILL_COUNT_MAX: usize = 256;
 const BAND_EDGES: usize = 16;
 /// The distance below which a shape is its own buffer.
@@ -34,7 +35,8 @@ const DISTANCE_MIN: f64 = 1e-11;
 ///
 /// # Errors
 ///
-/// Returns [`Error::WrongArguments`] for an unknown name, and a parameter that is missing, superfluous or not positive.
+/// Returns [`Error::WrongArguments`] for an unknown name, and a parameter that is missing, superfluous or not
+/// positive.
 pub fn buffer_strategy(name: &[u8], parameter: Option<f64>) -> Result<[u8; 12]> {
     let is_named = |known: &&str| known.as_bytes().eq_ignore_ascii_case(name.trim_ascii_end());
     let index = STRATEGY_NAMES.iter().position(is_named).ok_or(Error::WrongArguments)?;
@@ -81,13 +83,13 @@ fn decode_strategies(encoded: &[&[u8]]) -> Result<[Option<Outline>; 3]> {
     Ok(outlines)
 }
 
-/// Returns the points within `distance` of a shape. A negative distance shrinks polygons. On the ellipsoid the
-/// shape must be a point, and the distance is in metres.
+/// Returns the points within `distance` of a shape. A negative distance shrinks polygons. On the ellipsoid
+/// the shape must be a point, and the distance is in metres.
 ///
 /// # Errors
 ///
-/// Returns [`Error::WrongArguments`] if a strategy is malformed, repeated or does not apply to the shape, or if the
-/// distance is negative for points or lines. Returns [`Error::Unknown`] if coordinates overflow, and
+/// Returns [`Error::WrongArguments`] if a strategy is malformed, repeated or does not apply to the shape, or
+/// if the distance is negative for points or lines. Returns [`Error::Unknown`] if coordinates overflow, and
 /// [`Error::Unsupported`] if the result needs too many points or covers a hemisphere.
 pub fn buffer(shape: &Shape, srs: &Srs, distance: f64, strategies: &[&[u8]]) -> Result<Shape> {
     let outlines = decode_strategies(strategies)?;
@@ -290,7 +292,8 @@ impl Curves {
                 let start = direction(from);
                 let end = direction(to);
                 let sweep = start - if end > start { end - TAU } else { end };
-                // A turn to the right is less than half a circle, unless rounding has exchanged the directions.
+                // A turn to the right is less than half a circle, unless rounding has exchanged the
+                // directions.
                 let steps = if sweep > 1.5 * PI {
                     1.0
                 } else {

@@ -10,8 +10,8 @@ use crate::error::{Error, Result};
 use crate::shape::{self, Shape};
 use crate::srs::Srs;
 
-/// Returns the members of a shape for a function that is defined only on the plane, and only if all rings have an
-/// area.
+/// Returns the members of a shape for a function that is defined only on the plane, and only if all rings
+/// have an area.
 fn planar_parts(shape: &Shape, srs: &Srs) -> Result<Parts> {
     if srs.geographic().is_some() {
         return Err(not_implemented(srs, &[shape]));
@@ -32,7 +32,8 @@ fn planar_parts(shape: &Shape, srs: &Srs) -> Result<Parts> {
 ///
 /// # Errors
 ///
-/// Returns an error in a geographic system, and [`Error::InvalidData`] for a ring without area or on overflow.
+/// Returns an error in a geographic system, and [`Error::InvalidData`] for a ring without area or on
+/// overflow.
 pub fn centroid(shape: &Shape, srs: &Srs) -> Result<Option<Shape>> {
     let parts = planar_parts(shape, srs)?;
     let centroid = catch_panic(|| match parts.dimension()? {
@@ -46,8 +47,8 @@ pub fn centroid(shape: &Shape, srs: &Srs) -> Result<Option<Shape>> {
     }
 }
 
-/// Returns the centroid of polygons (Bashein and Detmer, Graphics Gems IV). The `geo` crate averages the centroids
-/// of the rings, which is inexact even for a triangle with small integer coordinates.
+/// Returns the centroid of polygons (Bashein and Detmer, Graphics Gems IV). The `geo` crate averages the
+/// centroids of the rings, which is inexact even for a triangle with small integer coordinates.
 fn area_centroid(polygons: &[Polygon]) -> Coord {
     let origin = polygons[0].exterior().0[0];
     let mut weight = 0.0;
@@ -61,8 +62,8 @@ fn area_centroid(polygons: &[Polygon]) -> Coord {
     if weight == 0.0 { origin } else { moment / (3.0 * weight) + origin }
 }
 
-/// Returns the convex hull as a point, a linestring, or a counterclockwise polygon that starts at the least vertex.
-/// Returns `None` if the shape is empty.
+/// Returns the convex hull as a point, a linestring, or a counterclockwise polygon that starts at the least
+/// vertex. Returns `None` if the shape is empty.
 ///
 /// # Errors
 ///
@@ -88,8 +89,8 @@ pub fn convex_hull(shape: &Shape, srs: &Srs) -> Result<Option<Shape>> {
     Ok(Some(Shape::Polygon(Polygon::new(LineString(ring), Vec::new()))))
 }
 
-/// Simplifies a shape with the Douglas-Peucker algorithm. Members that collapse are dropped, and `None` is returned
-/// if nothing remains.
+/// Simplifies a shape with the Douglas-Peucker algorithm. Members that collapse are dropped, and `None` is
+/// returned if nothing remains.
 ///
 /// # Errors
 ///
@@ -181,7 +182,8 @@ fn simplify_ring(ring: &LineString, max_distance: f64) -> Option<LineString> {
 ///
 /// # Errors
 ///
-/// Returns [`Error::UnexpectedType`] for other types, and [`Error::OutOfRange`] unless the fraction is from 0 to 1.
+/// Returns [`Error::UnexpectedType`] for other types, and [`Error::OutOfRange`] unless the fraction is from 0
+/// to 1.
 pub fn line_interpolate_point(shape: &Shape, srs: &Srs, fraction: f64) -> Result<Shape> {
     let points = interpolate(shape, srs, |length| fraction * length, fraction, false)?;
     Ok(to_stored(srs, Shape::Point(points[0])))
@@ -201,12 +203,14 @@ pub fn line_interpolate_points(shape: &Shape, srs: &Srs, fraction: f64) -> Resul
 ///
 /// # Errors
 ///
-/// Returns [`Error::UnexpectedType`] for other types, and [`Error::OutOfRange`] unless the point is on the line.
+/// Returns [`Error::UnexpectedType`] for other types, and [`Error::OutOfRange`] unless the point is on the
+/// line.
 pub fn point_at_distance(shape: &Shape, srs: &Srs, distance: f64) -> Result<Shape> {
     Ok(to_stored(srs, Shape::Point(interpolate(shape, srs, |_| distance, 0.0, false)?[0])))
 }
 
-/// Returns the first point, or all points, at the multiples of an interval that depends on the length of a line.
+/// Returns the first point, or all points, at the multiples of an interval that depends on the length of a
+/// line.
 fn interpolate(
     shape: &Shape,
     srs: &Srs,

@@ -7,13 +7,15 @@ use crate::error::{Error, Result};
 
 /// The number of points that one operation may create. Two shapes can cross a quadratic number of times.
 const NEW_POINTS_MAX: usize = 1 << 20;
-/// The estimated memory for a new point, with its edge, its index entries and its copies in intermediate results.
+/// The estimated memory for a new point, with its edge, its index entries and its copies in intermediate
+/// results.
 const NEW_POINT_BYTES: usize = 256;
 
 /// The functions through which the algorithms report their use of resources.
 #[derive(Clone, Copy, Debug)]
 pub struct Hooks {
-    /// Receives the steps of long loops. It cancels an operation by unwinding, with a payload that is not a string.
+    /// Receives the steps of long loops. It cancels an operation by unwinding, with a payload that is not a
+    /// string.
     pub checkpoint: fn(usize),
     /// Receives the bytes that the new points of an operation take so far. A checkpoint follows.
     pub use_memory: fn(usize),

@@ -66,9 +66,11 @@ pub(super) fn operand_distance(a: &Operand, b: &Operand) -> Result<Option<f64>> 
     finite(distance, Error::InvalidData).map(Some)
 }
 
-/// Returns the least distance from the edges of one shape to the vertices of another, or `limit` if that is less.
+/// Returns the least distance from the edges of one shape to the vertices of another, or `limit` if that is
+/// less.
 fn distance_to_vertices(edges: &Operand, vertices: &Operand, limit: f64) -> f64 {
-    // The edges of a set of points are no closer than its vertices, which the call in the other direction measures.
+    // The edges of a set of points are no closer than its vertices, which the call in the other direction
+    // measures.
     if edges.parts.dimension() == Some(0) && (vertices.parts.dimension() > Some(0) || limit.is_finite()) {
         return limit;
     }
@@ -98,7 +100,8 @@ fn distance_to_point(operand: &Operand, point: Coord, mut limit: f64) -> f64 {
     least.get()
 }
 
-/// Returns the radius that `ST_Distance_Sphere` uses by default: the mean radius of the ellipsoid, if there is one.
+/// Returns the radius that `ST_Distance_Sphere` uses by default: the mean radius of the ellipsoid, if there
+/// is one.
 fn sphere_radius(srs: &Srs) -> f64 {
     srs.geographic().map_or(DEFAULT_RADIUS_M, |system| {
         (2.0 * system.ellipsoid.semi_major_m + system.ellipsoid.semi_minor_m()) / 3.0
@@ -110,7 +113,8 @@ fn sphere_radius(srs: &Srs) -> f64 {
 ///
 /// # Errors
 ///
-/// Returns an error for a radius that is not positive, other types, a projected system, and coordinates out of range.
+/// Returns an error for a radius that is not positive, other types, a projected system, and coordinates out
+/// of range.
 pub fn distance_sphere(a: &Shape, b: &Shape, srs: &Srs, radius: Option<f64>) -> Result<f64> {
     fn points(shape: &Shape) -> Option<&[geo::Point]> {
         match shape {
@@ -146,8 +150,8 @@ pub fn distance_sphere(a: &Shape, b: &Shape, srs: &Srs, radius: Option<f64>) -> 
     Ok(radius * angles.fold(f64::INFINITY, f64::min))
 }
 
-/// Returns the discrete Fréchet distance between two linestrings (Eiter and Mannila, 1994), or `None` if a shape
-/// is empty.
+/// Returns the discrete Fréchet distance between two linestrings (Eiter and Mannila, 1994), or `None` if a
+/// shape is empty.
 ///
 /// # Errors
 ///
@@ -174,10 +178,11 @@ pub fn frechet_distance(a: &Shape, b: &Shape, srs: &Srs) -> Result<Option<f64>> 
     finite(row[b.len() - 1], Error::OutOfRange("FrechetDistance")).map(Some)
 }
 
-/// Returns the greatest distance from a vertex of `a` to the nearest vertex of `b`, or `None` if a shape is empty.
+/// Returns the greatest distance from a vertex of `a` to the nearest vertex of `b`, or `None` if a shape is
+/// empty.
 ///
-/// As in MySQL, a single point or linestring that is paired with a multi type counts as `a`, and each linestring of
-/// `b` is measured separately.
+/// As in MySQL, a single point or linestring that is paired with a multi type counts as `a`, and each
+/// linestring of `b` is measured separately.
 ///
 /// # Errors
 ///

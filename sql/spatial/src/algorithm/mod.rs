@@ -1,10 +1,11 @@
 //! Predicates, measures and constructive operations, on the plane and on the ellipsoid.
 //!
-//! Functions take well-formed shapes whose coordinates are in range for their reference system. `None` stands for
-//! SQL NULL. As in MySQL, the result for a geometrically invalid shape is unspecified.
+//! Functions take well-formed shapes whose coordinates are in range for their reference system. `None` stands
+//! for SQL NULL. As in MySQL, the result for a geometrically invalid shape is unspecified.
 //!
-//! The algorithms are written once against a `Surface`, which supplies straight or geodesic edges. An operation
-//! that is not available on the ellipsoid returns an error; it is never computed on the plane instead.
+//! The algorithms are written once against a `Surface`, which supplies straight or geodesic edges. An
+//! operation that is not available on the ellipsoid returns an error; it is never computed on the plane
+//! instead.
 
 mod bounds;
 mod box_tree;

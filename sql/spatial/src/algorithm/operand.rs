@@ -1,5 +1,6 @@
-//! Shapes as indexed sets of edges, with the two queries from which predicates, validity and the overlays of points
-//! and lines are built: locating a point, and splitting an edge into pieces that each have one location.
+//! Shapes as indexed sets of edges, with the two queries from which predicates, validity and the overlays of
+//! points and lines are built: locating a point, and splitting an edge into pieces that each have one
+//! location.
 
 use std::collections::HashSet;
 
@@ -12,8 +13,8 @@ use super::surface::{Contact, Surface, point_key, to_surface};
 use crate::shape::{Shape, rings};
 use crate::srs::Srs;
 
-/// The members of a shape by dimension, in canonical [`Surface`] coordinates. Exterior rings are counterclockwise
-/// and interior rings clockwise.
+/// The members of a shape by dimension, in canonical [`Surface`] coordinates. Exterior rings are
+/// counterclockwise and interior rings clockwise.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Parts {
     pub points: Vec<Coord>,
@@ -138,9 +139,9 @@ pub(super) struct Piece {
 pub(super) struct Operand {
     pub surface: Surface,
     pub parts: Parts,
-    /// The edges of each member in order, without repeated points. A member that has only one distinct point has
-    /// one edge of length zero. Rings are traversed backwards, with the area on the right, as MySQL does; the
-    /// direction decides the last digits and the order of computed vertices.
+    /// The edges of each member in order, without repeated points. A member that has only one distinct point
+    /// has one edge of length zero. Rings are traversed backwards, with the area on the right, as MySQL does;
+    /// the direction decides the last digits and the order of computed vertices.
     pub edges: Vec<Edge>,
     pub boxes: BoxTree,
     /// A rectangle that contains the shape.

@@ -23,17 +23,19 @@ pub enum Operation {
     SymDifference,
 }
 
-/// Returns the closure of the result of a set operation. Exterior rings are counterclockwise. Features of polygons
-/// that are smaller than about 1e-9 of the extent of both shapes are lost.
+/// Returns the closure of the result of a set operation. Exterior rings are counterclockwise. Features of
+/// polygons that are smaller than about 1e-9 of the extent of both shapes are lost.
 ///
 /// # Errors
 ///
 /// Returns [`Error::InvalidData`](crate::Error::InvalidData) if coordinates overflow. Returns
-/// [`Error::Unsupported`](crate::Error::Unsupported) if the shapes cross too often, and for geographic polygons that
-/// span a hemisphere or have edges that almost coincide. The same applies if all polygons of a shape would be lost.
+/// [`Error::Unsupported`](crate::Error::Unsupported) if the shapes cross too often, and for geographic
+/// polygons that span a hemisphere or have edges that almost coincide. The same applies if all polygons of a
+/// shape would be lost.
 pub fn overlay(operation: Operation, a: &Shape, b: &Shape, srs: &Srs) -> Result<Shape> {
     let surface = Surface::of(srs);
-    // The order of the operands decides the order of the result. MySQL puts a collection or the simpler type first.
+    // The order of the operands decides the order of the result. MySQL puts a collection or the simpler type
+    // first.
     let order = |shape: &Shape| shape.geometry_type() as u8 % GeometryType::Collection as u8;
     let (a, b) = if operation != Operation::Difference && order(a) > order(b) { (b, a) } else { (a, b) };
     let operand = |shape: &Shape| {
@@ -52,8 +54,8 @@ pub fn overlay(operation: Operation, a: &Shape, b: &Shape, srs: &Srs) -> Result<
             let a = operand(a)?;
             let b = operand(b)?;
             let parts = intersect(&a, &b)?;
-            // MySQL groups the members of the result only if each operand has members of one dimension, and they
-            // are not lines and polygons.
+            // MySQL groups the members of the result only if each operand has members of one dimension, and
+            // they are not lines and polygons.
             let dimensions =
                 [a.parts.dimensions().collect::<Vec<_>>(), b.parts.dimensions().collect()].concat();
             if matches!(dimensions[..], [1, 2] | [2, 1] | [_, _, _, ..]) {

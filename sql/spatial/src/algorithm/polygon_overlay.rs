@@ -1,7 +1,7 @@
 //! Boolean operations on polygons.
 //!
-//! The `geo` crate computes the topology on a grid of about 2^30 cells across the operands, which makes it robust
-//! but rounds all coordinates. Exact coordinates are restored in three steps:
+//! The `geo` crate computes the topology on a grid of about 2^30 cells across the operands, which makes it
+//! robust but rounds all coordinates. Exact coordinates are restored in three steps:
 //!
 //! 1. The rings get a vertex at each exactly computed point where they meet.
 //! 2. The rings are projected to the unit square. On the ellipsoid the projection is gnomonic: it keeps great
@@ -26,13 +26,14 @@ use crate::error::{Error, Result};
 const SNAP_DISTANCE: f64 = 1e-8;
 /// The distance in the unit square below which two vertices count as one.
 const MERGE_DISTANCE: f64 = 1e-11;
-/// The cosine of the greatest angle between a vertex and the centre of the gnomonic projection, about 84 degrees.
+/// The cosine of the greatest angle between a vertex and the centre of the gnomonic projection, about 84
+/// degrees.
 const GNOMONIC_COSINE_MIN: f64 = 0.1;
 /// The cost of the library's work per vertex, in checkpoint steps.
 const VERTEX_STEPS: usize = 64;
 
-/// The order of vertices. As in MySQL, a ring starts at its first junction, if it has one, and rings without a
-/// junction come first.
+/// The order of vertices. As in MySQL, a ring starts at its first junction, if it has one, and rings without
+/// a junction come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     /// The start of the edge with this number.
@@ -197,8 +198,8 @@ impl Graph {
         Ok(sorted(polygons))
     }
 
-    /// Converts a ring of the result, given with the area on its right, to the form that MySQL returns. Returns
-    /// `None` if the ring has collapsed.
+    /// Converts a ring of the result, given with the area on its right, to the form that MySQL returns.
+    /// Returns `None` if the ring has collapsed.
     fn arrange(&self, ring: LineString) -> Option<(Rank, LineString)> {
         let surface = self.vertices.surface;
         // The library drops the vertices at which a ring goes straight on.
@@ -295,8 +296,8 @@ impl Projection {
         )
     }
 
-    /// Returns the point for a vertex that only the projected rings have. On the plane, rounding to the grid has
-    /// made two edges cross. On the ellipsoid the topology may be wrong, so the operation is refused.
+    /// Returns the point for a vertex that only the projected rings have. On the plane, rounding to the grid
+    /// has made two edges cross. On the ellipsoid the topology may be wrong, so the operation is refused.
     fn invert(&self, image: Coord) -> Result<Coord> {
         match self.axes {
             None => Ok(image * self.size + self.origin),

@@ -136,7 +136,8 @@ impl Prepared {
         }
     }
 
-    /// Tests a relation with a shape in the same reference system. A collection stands for the union of its members.
+    /// Tests a relation with a shape in the same reference system. A collection stands for the union of its
+    /// members.
     ///
     /// Returns `None` if a shape is empty (except for `Equals`), or if the predicate is not defined for the
     /// dimensions of the shapes.
@@ -176,8 +177,8 @@ impl Prepared {
         ))
     }
 
-    /// Relates a single point to this shape by locating it. Returns `Some(None)` if they are disjoint, and `None`
-    /// if `point` is not a point or its location does not decide the relation.
+    /// Relates a single point to this shape by locating it. Returns `Some(None)` if they are disjoint, and
+    /// `None` if `point` is not a point or its location does not decide the relation.
     fn relate_point(&self, point: &Self) -> Option<Option<Relation>> {
         let &[Edge { line, owner: Owner::Point }] = &point.operand.edges[..] else { return None };
         match self.operand.locate(line.start) {
@@ -203,8 +204,8 @@ impl Prepared {
         self.dissolved.get_or_init(build).as_deref().map_err(Clone::clone)
     }
 
-    /// Tests a relation between the minimum bounding rectangles of two shapes. A rectangle without width or height
-    /// counts as a line or a point. Returns `None` if a shape is empty (except for `Equals`).
+    /// Tests a relation between the minimum bounding rectangles of two shapes. A rectangle without width or
+    /// height counts as a line or a point. Returns `None` if a shape is empty (except for `Equals`).
     pub fn relate_mbr(&self, predicate: Predicate, other: &Self) -> Option<bool> {
         let [a, b] = [self, other].map(|Self { bounds, operand, .. }| {
             *bounds.get_or_init(|| Bounds::of(operand.surface, &operand.parts))

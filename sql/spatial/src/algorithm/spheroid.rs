@@ -1,8 +1,9 @@
 //! Geodesics on an ellipsoid of revolution. Coordinates are longitude and latitude in degrees.
 //!
-//! MySQL uses the formulas of first order in the flattening from P. D. Thomas, "Spheroidal Geodesics, Reference
-//! Systems, and Local Geometry" (1970): Andoyer's for the inverse problem, and Thomas's for the direct one. Their
-//! relative error is about 1e-5. The same formulas are used here, so that applications get the same numbers.
+//! MySQL uses the formulas of first order in the flattening from P. D. Thomas, "Spheroidal Geodesics,
+//! Reference Systems, and Local Geometry" (1970): Andoyer's for the inverse problem, and Thomas's for the
+//! direct one. Their relative error is about 1e-5. The same formulas are used here, so that applications get
+//! the same numbers.
 
 use std::f64::consts::{FRAC_PI_2, PI, TAU};
 
@@ -11,7 +12,8 @@ use geo::{Coord, Line, LineString};
 use super::limits::checkpoint;
 use crate::srs::Ellipsoid;
 
-/// The degree as the definitions of MySQL's reference systems state it. It decides the last digits of measures.
+/// The degree as the definitions of MySQL's reference systems state it. It decides the last digits of
+/// measures.
 const RADIANS_PER_DEGREE: f64 = 0.017_453_292_519_943_278;
 /// The cost of one geodesic formula, in checkpoint steps.
 const FORMULA_STEPS: usize = 16;
@@ -75,7 +77,8 @@ impl Spheroid {
         let backward = (sin_lon * cos1).atan2(sin2 * cos1 * versine - sin_lat);
         let term = |cos: f64, azimuth: f64| self.flattening / 2.0 * cos * cos * (2.0 * azimuth).sin();
         let azimuth = forward - (term(cos2, backward) * d / sin_d - term(cos1, forward));
-        // The correction grows without bound near the antipode. It must not move the geodesic across the meridian.
+        // The correction grows without bound near the antipode. It must not move the geodesic across the
+        // meridian.
         (if forward >= 0.0 { azimuth.clamp(0.0, PI) } else { azimuth.clamp(-PI, 0.0) }, d)
     }
 
@@ -117,7 +120,8 @@ impl Spheroid {
         ((1.0 - self.flattening) * (degrees * RADIANS_PER_DEGREE).tan()).atan()
     }
 
-    /// Returns the latitude at which an edge turns from north to south or back, if it does (Clairaut's relation).
+    /// Returns the latitude at which an edge turns from north to south or back, if it does (Clairaut's
+    /// relation).
     pub fn turning_latitude(self, edge: Line) -> Option<f64> {
         if edge.start.x == edge.end.x || is_pole(edge.start) || is_pole(edge.end) {
             return None;
@@ -160,7 +164,8 @@ impl Spheroid {
 
     /// Returns the point at which two edges cross. They must cross in their interiors.
     pub fn crossing(self, a: Line, b: Line) -> Coord {
-        // The result must not depend on the order of the edges. Following a meridian keeps the longitude exact.
+        // The result must not depend on the order of the edges. Following a meridian keeps the longitude
+        // exact.
         let key = |edge: Line| (edge.dx().abs(), edge.start.x, edge.start.y);
         let (a, b) = if key(b) < key(a) { (b, a) } else { (a, b) };
         let starts_left = self.offset(b, a.start) > 0.0;
@@ -180,7 +185,8 @@ impl Spheroid {
     pub fn distance_to_edge(self, point: Coord, edge: Line) -> f64 {
         let to_ends = self.distance(point, edge.start).min(self.distance(point, edge.end));
         let length = angle(edge.start, edge.end);
-        // Move along the edge to the foot of the perpendicular, as if the surface were a sphere, until it converges.
+        // Move along the edge to the foot of the perpendicular, as if the surface were a sphere, until it
+        // converges.
         let mut fraction = 0.0;
         let mut foot = edge.start;
         for _ in 0..6 {
@@ -270,8 +276,8 @@ fn winding(ring: &LineString) -> f64 {
     (ring.lines().map(|edge| longitude_difference(edge.start.x, edge.end.x)).sum::<f64>() / 360.0).round()
 }
 
-/// Returns the latitude of the pole inside a ring. If a ring separates the poles, its smaller side is the inside,
-/// whatever its direction. Otherwise both poles are outside.
+/// Returns the latitude of the pole inside a ring. If a ring separates the poles, its smaller side is the
+/// inside, whatever its direction. Otherwise both poles are outside.
 pub(super) fn enclosed_pole(ring: &LineString) -> Option<f64> {
     let winding = winding(ring);
     (winding != 0.0).then(|| 90f64.copysign(winding * ring.lines().map(spherical_excess).sum::<f64>()))

@@ -1,7 +1,7 @@
 //! The primitives that differ between the plane and the ellipsoid.
 //!
-//! A point counts as lying on an edge if it is within rounding error of it. Computed points, such as the crossing
-//! of two lines, therefore intersect the shapes that they were computed from.
+//! A point counts as lying on an edge if it is within rounding error of it. Computed points, such as the
+//! crossing of two lines, therefore intersect the shapes that they were computed from.
 
 use std::cmp::Ordering;
 use std::f64::consts::PI;
@@ -148,8 +148,8 @@ impl Surface {
                 && (matches!(self, Self::Plane) || is_between()))
     }
 
-    /// Returns whether the ray from a point towards larger `y` crosses an edge that the point is not on. An edge
-    /// includes only its western end, so a ray through a vertex is counted correctly.
+    /// Returns whether the ray from a point towards larger `y` crosses an edge that the point is not on. An
+    /// edge includes only its western end, so a ray through a vertex is counted correctly.
     pub fn is_below(self, point: Coord, edge: Line) -> bool {
         let edge = if edge.start.x < edge.end.x { edge } else { Line::new(edge.end, edge.start) };
         let is_ellipsoid = matches!(self, Self::Ellipsoid(_));
@@ -186,7 +186,8 @@ impl Surface {
         if let Self::Ellipsoid(spheroid) = self {
             return self.canonical(spheroid.crossing(a, b));
         }
-        // Interpolate on the edge that is shorter or has an end nearer to the crossing, which gives MySQL's digits.
+        // Interpolate on the edge that is shorter or has an end nearer to the crossing, which gives MySQL's
+        // digits.
         let longest = dot(a.delta(), a.delta()).max(dot(b.delta(), b.delta()));
         let along = |edge: Line, other: Line| {
             let part = cross(other.delta(), edge.start - other.start);

@@ -25,7 +25,8 @@ pub fn is_valid(shape: &Shape, srs: &Srs) -> bool {
 }
 
 fn are_polygons_valid(operand: &Operand) -> bool {
-    // The rings of a polygon and the points at which they touch form a graph. A cycle disconnects the interior.
+    // The rings of a polygon and the points at which they touch form a graph. A cycle disconnects the
+    // interior.
     let mut touches = HashSet::new();
     let mut components = Components::default();
     operand.edges.iter().enumerate().all(|(id, &Edge { line, owner })| {
@@ -103,8 +104,9 @@ impl Components {
     }
 }
 
-/// Returns whether a shape is simple: no point is repeated, lines meet only at their ends, and the interiors of the
-/// members of a collection do not intersect. As in MySQL, the rings of a polygon are not checked for crossings.
+/// Returns whether a shape is simple: no point is repeated, lines meet only at their ends, and the interiors
+/// of the members of a collection do not intersect. As in MySQL, the rings of a polygon are not checked for
+/// crossings.
 ///
 /// # Errors
 ///

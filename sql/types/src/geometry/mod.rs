@@ -1,6 +1,7 @@
 //! Geometry values in SQL: their errors, their JSON form, and the spatial reference systems of a cluster.
 //!
-//! A value is a binary string in MySQL's storage format. `rutile-spatial` decodes it and implements all operations.
+//! A value is a binary string in MySQL's storage format. `rutile-spatial` decodes it and implements all
+//! operations.
 
 mod error;
 mod systems;

@@ -1,5 +1,5 @@
-//! The spatial reference systems of a cluster: the predefined ones, overlaid with the effects of CREATE and DROP
-//! SPATIAL REFERENCE SYSTEM.
+//! The spatial reference systems of a cluster: the predefined ones, overlaid with the effects of CREATE and
+//! DROP SPATIAL REFERENCE SYSTEM.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -104,7 +104,8 @@ impl SpatialSystems {
         all
     }
 
-    /// Returns the differences from the predefined systems: the new definitions, and `None` for dropped systems.
+    /// Returns the differences from the predefined systems: the new definitions, and `None` for dropped
+    /// systems.
     pub fn changes(&self) -> impl Iterator<Item = (u32, Option<&SrsDefinition>)> {
         self.overrides
             .iter()

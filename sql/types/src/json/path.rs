@@ -134,7 +134,8 @@ impl PathParser<'_> {
             self.skip_whitespace();
             if self.pos > before && self.eat("to ") {
                 let to = self.index()?;
-                // MySQL refuses every reversed range. The others stay valid, because stored definitions may contain them.
+                // MySQL refuses every reversed range. The others stay valid, because stored definitions may
+                // contain them.
                 if from == Index::FromEnd(0) && matches!(to, Index::FromEnd(1..)) {
                     return None;
                 }

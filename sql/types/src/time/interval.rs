@@ -51,7 +51,8 @@ const NAMES: &[(&str, IntervalUnit)] = &[
     ("YEAR_MONTH", IntervalUnit::YearMonth),
 ];
 
-/// Fields of a composite unit, largest first, by index into `[year, month, day, hour, minute, second, micros]`.
+/// Fields of a composite unit, largest first, by index into
+/// `[year, month, day, hour, minute, second, micros]`.
 const FIELD_RANGES: &[(IntervalUnit, std::ops::RangeInclusive<usize>)] = &[
     (IntervalUnit::SecondMicrosecond, 5..=6),
     (IntervalUnit::MinuteMicrosecond, 4..=6),

@@ -1,7 +1,7 @@
 //! Time zones in the POSIX format of the `TZ` environment variable, such as `CET-1CEST,M3.5.0,M10.5.0/3`.
 //!
-//! The format is `std offset [dst [offset],start[/time],end[/time]]` (POSIX.1, section 8.3). Its offsets are positive
-//! west of Greenwich. The same rule holds in every year.
+//! The format is `std offset [dst [offset],start[/time],end[/time]]` (POSIX.1, section 8.3). Its offsets are
+//! positive west of Greenwich. The same rule holds in every year.
 
 use chrono::{Datelike, NaiveDate, NaiveTime};
 

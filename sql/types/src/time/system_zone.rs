@@ -1,7 +1,7 @@
 //! The time zone that `SYSTEM` stands for, and its detection from the environment of a process.
 //!
-//! A cluster records one such zone. It is named in a way that means the same on every machine: by a name of the built-in
-//! tz database, an offset, or a POSIX rule.
+//! A cluster records one such zone. It is named in a way that means the same on every machine: by a name of
+//! the built-in tz database, an offset, or a POSIX rule.
 
 use std::fmt;
 use std::path::Path;
@@ -15,7 +15,8 @@ use super::zone::{Rules, TimeZone, offset_name};
 
 /// The end of the range of TIMESTAMP, in Unix seconds.
 const TIMESTAMP_END: i64 = 1 << 31;
-/// 2020-01-01. The machine's tz database and the built-in one may differ in their predictions for later years.
+/// 2020-01-01. The machine's tz database and the built-in one may differ in their predictions for later
+/// years.
 const SETTLED_END: i64 = 1_577_836_800;
 /// The distance between the instants at which zones are compared. It visits every hour of the day.
 const SAMPLE_STEP_SECONDS: usize = 25 * 3600;
@@ -54,8 +55,8 @@ impl SystemZone {
         Ok(SystemZone(fixed.map_or_else(|| Rules::Posix(Arc::new(rule)), |zone| zone.rules)))
     }
 
-    /// Returns whether two zones give TIMESTAMP values the same local times, as `GMT` and `UTC` do. They are compared
-    /// about once a day.
+    /// Returns whether two zones give TIMESTAMP values the same local times, as `GMT` and `UTC` do. They are
+    /// compared about once a day.
     #[must_use]
     pub fn agrees_with(&self, other: &SystemZone) -> bool {
         self == other || samples(TIMESTAMP_END).all(|time| self.0.offset_at(time) == other.0.offset_at(time))
@@ -77,8 +78,8 @@ fn samples(end: i64) -> impl Iterator<Item = i64> {
     (0..end).step_by(SAMPLE_STEP_SECONDS)
 }
 
-/// Names the local time of this process. No name is believed unless it has the right offsets: `TZ` may be invalid, and a
-/// container often has the host's zone mounted over the file that `/etc/localtime` links to.
+/// Names the local time of this process. No name is believed unless it has the right offsets: `TZ` may be
+/// invalid, and a container often has the host's zone mounted over the file that `/etc/localtime` links to.
 fn detect() -> SystemZone {
     let variable = std::env::var("TZ").unwrap_or_else(|_| "/etc/localtime".to_owned());
     let variable = variable.trim().trim_start_matches(':');
@@ -91,8 +92,8 @@ fn detect() -> SystemZone {
     identify(&[variable, &target.to_string_lossy(), &machine], local_offset)
 }
 
-/// Returns the zone whose offsets are closest to `offset_at`. A zone that `hints` name need only be as close as any other in
-/// the settled years. A hint may be a path that ends with a name.
+/// Returns the zone whose offsets are closest to `offset_at`. A zone that `hints` name need only be as close
+/// as any other in the settled years. A hint may be a path that ends with a name.
 fn identify(hints: &[&str], offset_at: impl Fn(i64) -> i32) -> SystemZone {
     let offsets: Vec<(i64, i32)> = samples(TIMESTAMP_END).map(|time| (time, offset_at(time))).collect();
     let (settled, later) = offsets.split_at(offsets.partition_point(|(time, _)| *time < SETTLED_END));
@@ -114,7 +115,8 @@ fn identify(hints: &[&str], offset_at: impl Fn(i64) -> i32) -> SystemZone {
     closest(candidates.into_iter(), later).into_iter().next().unwrap_or(SystemZone::UTC)
 }
 
-/// Returns the zones that differ from the fewest of `offsets`, which are pairs of a Unix time and the offset at that time.
+/// Returns the zones that differ from the fewest of `offsets`, which are pairs of a Unix time and the offset
+/// at that time.
 fn closest(zones: impl Iterator<Item = SystemZone>, offsets: &[(i64, i32)]) -> Vec<SystemZone> {
     let mut closest = Vec::new();
     let mut fewest_differences = offsets.len();

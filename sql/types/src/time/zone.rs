@@ -47,8 +47,8 @@ impl Rules {
         }
     }
 
-    /// Returns the UTC offset at the first occurrence of a local time, or `None` if the time is skipped. The first
-    /// occurrence is the one with the larger offset.
+    /// Returns the UTC offset at the first occurrence of a local time, or `None` if the time is skipped. The
+    /// first occurrence is the one with the larger offset.
     fn offset_of_local(&self, local_seconds: i64) -> Option<i32> {
         match self {
             Rules::Fixed(seconds) => Some(*seconds),

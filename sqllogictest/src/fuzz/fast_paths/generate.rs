@@ -1,5 +1,5 @@
-//! Generates scripts that reach the fast paths. A script has every template, and repeats each with other literals, as
-//! text and as a prepared statement.
+//! Generates scripts that reach the fast paths. A script has every template, and repeats each with other
+//! literals, as text and as a prepared statement.
 
 use rand::Rng;
 use rand::rngs::StdRng;

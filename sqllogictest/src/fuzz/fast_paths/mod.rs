@@ -1,5 +1,5 @@
-//! Compares the fast paths with the general paths. Two sessions run the same script, each in its own database, and
-//! one of them has turned fast paths off.
+//! Compares the fast paths with the general paths. Two sessions run the same script, each in its own
+//! database, and one of them has turned fast paths off.
 
 mod generate;
 
@@ -24,8 +24,8 @@ const BULK_LOAD_ROWS: usize = 16_800;
 const HOT_ROW_WRITERS: usize = 4;
 const HOT_ROW_UPDATES: usize = 8;
 
-/// Runs one round. Every fourth seed turns all fast paths off and includes a bulk load; the others turn off a random
-/// subset. Returns the first difference, if there is one.
+/// Runs one round. Every fourth seed turns all fast paths off and includes a bulk load; the others turn off a
+/// random subset. Returns the first difference, if there is one.
 ///
 /// # Errors
 ///
@@ -147,7 +147,8 @@ impl Side {
         Ok(response)
     }
 
-    /// Removes the database's name from a message, and the expression that it quotes, which depends on the plan.
+    /// Removes the database's name from a message, and the expression that it quotes, which depends on the
+    /// plan.
     fn normalize(&self, message: &str) -> String {
         message.split(" is out of range in ").next().unwrap_or_default().replace(&self.database, "")
     }

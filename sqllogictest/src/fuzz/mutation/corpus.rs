@@ -56,7 +56,8 @@ impl Corpus {
     }
 }
 
-/// Returns whether a statement is meant to affect other connections, so that its effect would not be a finding.
+/// Returns whether a statement is meant to affect other connections, so that its effect would not be a
+/// finding.
 pub fn is_excluded(statement: &str) -> bool {
     let tokens = Tokens::new(statement);
     let text = statement.to_lowercase();

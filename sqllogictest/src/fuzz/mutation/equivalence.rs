@@ -211,8 +211,8 @@ async fn names(watchdog: &mut Watchdog<'_>, sql: &str) -> Result<Vec<String>> {
     Ok(rows.into_iter().filter_map(name).collect())
 }
 
-/// Returns the tables that have a generated column or an index on an expression that depends on the time zone.
-/// As in MySQL, the index entries of such a table depend on the session that wrote them.
+/// Returns the tables that have a generated column or an index on an expression that depends on the time
+/// zone. As in MySQL, the index entries of such a table depend on the session that wrote them.
 async fn zone_dependent_tables(watchdog: &mut Watchdog<'_>) -> Result<Vec<String>> {
     let query = "SELECT e.table_name FROM (\
             SELECT table_name, generation_expression AS text FROM information_schema.columns \
@@ -225,8 +225,8 @@ async fn zone_dependent_tables(watchdog: &mut Watchdog<'_>) -> Result<Vec<String
     names(watchdog, query).await
 }
 
-/// Returns whether a table has a YEAR column. As in MySQL, the literal 17 equals the year 2017, but a parameter with
-/// that value does not.
+/// Returns whether a table has a YEAR column. As in MySQL, the literal 17 equals the year 2017, but a
+/// parameter with that value does not.
 async fn has_year_column(watchdog: &mut Watchdog<'_>) -> Result<bool> {
     let query = "SELECT column_name FROM information_schema.columns WHERE table_schema = 'fuzz' AND data_type = 'year'";
     Ok(!names(watchdog, query).await?.is_empty())

@@ -1,4 +1,5 @@
-//! Generates statements with wide values and long literals, in queries, schema changes and account statements.
+//! Generates statements with wide values and long literals, in queries, schema changes and account
+//! statements.
 
 use rand::Rng;
 use rand::rngs::StdRng;

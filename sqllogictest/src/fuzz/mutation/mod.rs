@@ -1,8 +1,8 @@
-//! Mutation fuzzing: no statement may harm the server or other connections, and no result may depend on how the
-//! server computes it.
+//! Mutation fuzzing: no statement may harm the server or other connections, and no result may depend on how
+//! the server computes it.
 //!
-//! A round replays the statements of one `.slt` file, and then a generated script. After each statement it runs
-//! variants of it:
+//! A round replays the statements of one `.slt` file, and then a generated script. After each statement it
+//! runs variants of it:
 //!
 //! | Module | Role |
 //! |---|---|
@@ -116,8 +116,9 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-/// Runs one round. The seed determines its statements. It drops the server's databases, and restarts the server
-/// after an abort or a hang. A server that does not survive the final restart is replaced by one on other ports.
+/// Runs one round. The seed determines its statements. It drops the server's databases, and restarts the
+/// server after an abort or a hang. A server that does not survive the final restart is replaced by one on
+/// other ports.
 ///
 /// # Errors
 ///

@@ -16,7 +16,8 @@ const QUERIES: [&str; 5] = [
     "SELECT * FROM information_schema.events",
     "SELECT * FROM mysql.user",
 ];
-/// Queries for the two parts of some names, with their separator and the statements that describe each object.
+/// Queries for the two parts of some names, with their separator and the statements that describe each
+/// object.
 const OBJECTS: [(&str, char, [&str; 2]); 2] = [
     (
         "SELECT table_schema, table_name FROM information_schema.tables \
@@ -27,8 +28,8 @@ const OBJECTS: [(&str, char, [&str; 2]); 2] = [
     ("SELECT user, host FROM mysql.user", '@', ["SHOW CREATE USER", "SHOW GRANTS FOR"]),
 ];
 
-/// Kills the server and starts it again. Returns a description of the problem, if there is one. A server that does
-/// not come back is replaced by a new server without data.
+/// Kills the server and starts it again. Returns a description of the problem, if there is one. A server that
+/// does not come back is replaced by a new server without data.
 ///
 /// # Errors
 ///
@@ -81,7 +82,8 @@ async fn describe(server: &Playground) -> Result<BTreeMap<String, Vec<String>>> 
     Ok(state)
 }
 
-/// Returns the sorted rows of a statement, or its error. A crash may skip AUTO_INCREMENT values, so they are omitted.
+/// Returns the sorted rows of a statement, or its error. A crash may skip AUTO_INCREMENT values, so they are
+/// omitted.
 async fn answer(conn: &mut Conn, sql: &str) -> Result<Vec<String>> {
     let rows: Vec<Row> = match conn.query(sql).await {
         Ok(rows) => rows,

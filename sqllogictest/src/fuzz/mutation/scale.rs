@@ -56,7 +56,8 @@ const CHAINED_CTES: [&str; 5] = [
 
 /// Returns a larger form of a statement, with up to `count_max` repetitions of one of its parts.
 pub fn scale(rng: &mut StdRng, statement: &str, count_max: usize) -> Option<String> {
-    // Counts are log-uniform: exponential growth shows at small counts, and the limits reject most large counts.
+    // Counts are log-uniform: exponential growth shows at small counts, and the limits reject most large
+    // counts.
     let count = (count_max as f64).powf(rng.random_range(0.2..1.0)) as usize;
     let tokens = Tokens::new(statement);
     match rng.random_range(0..if tokens.is_query() { 12 } else { 8 }) {

@@ -22,8 +22,8 @@ const STALLS: [&str; 2] = [
 ];
 const PROBE: &str = "DO GET_LOCK('stalled', -1); BEGIN; INSERT INTO t VALUES (1); ROLLBACK";
 
-/// Stalls a client that holds a named lock and one of [`LOCKS`], and kills it or lets it time out. Returns a finding
-/// if its locks are not released.
+/// Stalls a client that holds a named lock and one of [`LOCKS`], and kills it or lets it time out. Returns a
+/// finding if its locks are not released.
 ///
 /// # Errors
 ///

@@ -1,5 +1,5 @@
-//! An approximate view of a statement's structure, derived from its tokens and parentheses. The fuzzer does not
-//! use the server's parser, and a wrong guess only produces a statement that the server rejects.
+//! An approximate view of a statement's structure, derived from its tokens and parentheses. The fuzzer does
+//! not use the server's parser, and a wrong guess only produces a statement that the server rejects.
 
 use std::ops::Range;
 

@@ -1,8 +1,9 @@
 //! Checks a run of a schedule without comparing it with another server's:
 //!
 //! - No table is renamed, dropped, truncated or locked while another session has an uncommitted row in it.
-//! - A row whose commit was acknowledged ends up once, in its table under that table's last name, unless the table was
-//!   dropped or truncated. A row that was rolled back ends up nowhere. An index has the rows of its table.
+//! - A row whose commit was acknowledged ends up once, in its table under that table's last name, unless the
+//!   table was dropped or truncated. A row that was rolled back ends up nowhere. An index has the rows of its
+//!   table.
 //! - Every statement ends, unless a cycle of waits passes through a row lock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +14,8 @@ use super::Effect;
 use crate::schedules::case::{CANCEL, DEADLOCK, HANGS, OK, SETUP, Step, WAITS};
 use crate::schedules::server::{Awaited, Server};
 
-/// Runs the rest of a schedule after it has differed, and appends what happens to `steps`. The statements of a blocked
-/// session are postponed, and the statements of the [`SETUP`] session come last.
+/// Runs the rest of a schedule after it has differed, and appends what happens to `steps`. The statements of
+/// a blocked session are postponed, and the statements of the [`SETUP`] session come last.
 pub async fn finish(server: &mut Server, rest: &[Step], steps: &mut Vec<Step>) -> Result<()> {
     let mut pending: Vec<&Step> = rest.iter().filter(|step| step.sql != CANCEL).collect();
     while !steps.last().is_some_and(|step| step.outcomes.values().any(|outcome| outcome == HANGS)) {

@@ -61,7 +61,8 @@ struct Session {
     /// The statements that release its other locks.
     releases: Vec<String>,
     handler: Option<&'static str>,
-    /// Whether it takes the backup lock, or else table locks. In MySQL 9.7, releasing table locks also releases the backup lock.
+    /// Whether it takes the backup lock, or else table locks. In MySQL 9.7, releasing table locks also
+    /// releases the backup lock.
     takes_backup_lock: Option<bool>,
 }
 
@@ -171,7 +172,8 @@ impl Generator {
         }]
     }
 
-    /// Generates a statement that locks at most single rows. No inserted row refers to the row that can be deleted.
+    /// Generates a statement that locks at most single rows. No inserted row refers to the row that can be
+    /// deleted.
     fn dml(&mut self, table: &str, other: &str) -> String {
         let key = self.pick(&[1, 2]);
         let id = INSERTED_ID_MIN + self.serial;

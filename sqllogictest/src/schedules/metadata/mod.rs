@@ -1,8 +1,9 @@
-//! Schedules of metadata locks: DDL, `RENAME`, `LOCK TABLES`, the global read lock, the backup lock and `HANDLER`, among
-//! transactions that read and write single rows.
+//! Schedules of metadata locks: DDL, `RENAME`, `LOCK TABLES`, the global read lock, the backup lock and
+//! `HANDLER`, among transactions that read and write single rows.
 //!
-//! They are compared with MySQL like the schedules of row locks. They also run to their end on Rutile when they differ,
-//! and the [`audit`] checks that run by itself, so an accepted difference cannot hide a lost write or a deadlock.
+//! They are compared with MySQL like the schedules of row locks. They also run to their end on Rutile when
+//! they differ, and the [`audit`] checks that run by itself, so an accepted difference cannot hide a lost
+//! write or a deadlock.
 
 pub mod audit;
 pub mod generate;

@@ -1,7 +1,7 @@
 //! Runs a schedule of metadata locks on MySQL and records its outcomes.
 //!
-//! Waiters are not cancelled to avoid races, because the order in which they resume is the subject. A step that resumes
-//! several is marked instead, unless the priorities of their requests decide the order.
+//! Waiters are not cancelled to avoid races, because the order in which they resume is the subject. A step
+//! that resumes several is marked instead, unless the priorities of their requests decide the order.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -51,7 +51,8 @@ fn final_reads(plan: &Plan) -> Vec<String> {
     reads
 }
 
-/// Runs a plan in the recorder's current database. Returns its steps, and its marks in the order of their steps.
+/// Runs a plan in the recorder's current database. Returns its steps, and its marks in the order of their
+/// steps.
 pub async fn record(recorder: &mut Recorder, plan: &Plan) -> Result<(Vec<Step>, Vec<Mark>)> {
     let statements: Vec<Statement> = plan.statements.iter().cloned().chain(endings(plan)).collect();
     let mut recording = Recording {
@@ -105,7 +106,8 @@ struct Recording<'a> {
 }
 
 impl Recording<'_> {
-    /// Runs one statement, resolves the deadlocks of row locks that follow, and records the step with its marks.
+    /// Runs one statement, resolves the deadlocks of row locks that follow, and records the step with its
+    /// marks.
     async fn step(&mut self, session: usize, sql: &str) -> Result<()> {
         let before = self.recorder.server.waits.clone();
         let mut outcomes = self.recorder.run(session, sql).await?;

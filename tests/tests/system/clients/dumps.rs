@@ -44,7 +44,8 @@ fn dump(program: &str, db: &Deployment, args: &[&str], to: &Path) -> Result<Vec<
     std::fs::read(to).context("read the dump")
 }
 
-/// Runs the routines and triggers of `all_there_is.sql` in a copy of its database, and checks that it has the events.
+/// Runs the routines and triggers of `all_there_is.sql` in a copy of its database, and checks that it has the
+/// events.
 fn check_programs(db: &Deployment, database: &str) -> Result<()> {
     let statements = "INSERT INTO stock VALUES (2, -1); SET @added = 1; CALL restock(3, @added, @note);
         SELECT @added, @note;
@@ -59,7 +60,8 @@ fn check_programs(db: &Deployment, database: &str) -> Result<()> {
     Ok(())
 }
 
-/// A dump loads with the client and with `rutile import`. The copies dump to the same bytes, and their programs run.
+/// A dump loads with the client and with `rutile import`. The copies dump to the same bytes, and their
+/// programs run.
 #[test]
 fn dumps_round_trip() -> Result<()> {
     let mut db = Deployment::start()?;
@@ -138,7 +140,8 @@ fn import_resumes_from_checkpoint() -> Result<()> {
     db.stop()
 }
 
-/// A dump from a case-sensitive server must not replace one table with another, with any client or on a second attempt.
+/// A dump from a case-sensitive server must not replace one table with another, with any client or on a
+/// second attempt.
 #[test]
 fn refuses_names_that_differ_in_case() -> Result<()> {
     let mut db = Deployment::start_configured("[sql]\nlower-case-table-names = 2\n")?;

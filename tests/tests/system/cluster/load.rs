@@ -1,4 +1,5 @@
-//! Scheduling by load: regions split, spread and merge again, and `rutile doctor` names what cannot be spread.
+//! Scheduling by load: regions split, spread and merge again, and `rutile doctor` names what cannot be
+//! spread.
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Clusters of nodes (`rutile start`): creation, growth, voter replacement, removal, and the placement of leaders.
+//! Clusters of nodes (`rutile start`): creation, growth, voter replacement, removal, and the placement of
+//! leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;

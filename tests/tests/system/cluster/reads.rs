@@ -82,7 +82,8 @@ async fn cross_store_deadlock_returns_error_1213() -> Result<()> {
         first.query("SELECT a.v, b.v FROM d.a JOIN d.b USING (id) WHERE id = 1").await?;
     ensure!(sums == [(14, 14)], "{sums:?}");
 
-    // Range locks take part both as holders and as waiters. Each transaction locks in one table, then in the other.
+    // Range locks take part both as holders and as waiters. Each transaction locks in one table, then in the
+    // other.
     let scan = "SELECT * FROM {table} WHERE id > 3 FOR UPDATE";
     let insert = "INSERT INTO {table} VALUES (4, 0)";
     let rows = "SELECT * FROM {table} WHERE id < 3 FOR UPDATE";

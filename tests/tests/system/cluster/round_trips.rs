@@ -45,7 +45,8 @@ fn pd_leader(cluster: &Cluster) -> Result<(usize, u64)> {
     Ok((index.context("unknown node")?, line.split('\t').nth(3).context("no store")?.parse()?))
 }
 
-/// Starts three nodes, one of which leads PD and both tables. Returns a connection to that node and one to another.
+/// Starts three nodes, one of which leads PD and both tables. Returns a connection to that node and one to
+/// another.
 async fn start() -> Result<(Cluster, Conn, Conn)> {
     let cluster = Cluster::of_nodes(3, "")?;
     cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;

@@ -1,4 +1,5 @@
-//! A node that has restarted but cannot catch up is unready, is reported, and keeps the others from being stopped.
+//! A node that has restarted but cannot catch up is unready, is reported, and keeps the others from being
+//! stopped.
 
 use std::net::SocketAddr;
 
@@ -28,7 +29,8 @@ async fn restarted_node_is_ready_once_it_has_caught_up() {
             .unwrap();
     }
 
-    // The SQL servers keep writing their leases, which its store now misses. Its own node must not relay to it either.
+    // The SQL servers keep writing their leases, which its store now misses. Its own node must not relay to
+    // it either.
     cluster[lagging].kill();
     for node in &nodes {
         cluster[*node].set_devices(&Devices { muted_ports: vec![store.port()], ..Devices::default() });

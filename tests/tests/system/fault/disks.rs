@@ -149,7 +149,8 @@ async fn wait_for_readiness(address: SocketAddr, expected: &str) {
     eventually(&format!("/ready answers {expected}"), has_expected).await;
 }
 
-/// Hangs the disk of the node that leads PD and every region. The others must serve, and continue the binary log.
+/// Hangs the disk of the node that leads PD and every region. The others must serve, and continue the binary
+/// log.
 async fn hang_one_disk(cluster: &Cluster) -> Result<()> {
     for name in cluster.ctl(&["scheduler", "list"])?.lines() {
         cluster.ctl(&["scheduler", "off", name])?;
@@ -193,7 +194,8 @@ async fn hang_one_disk(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Hangs all disks for longer than a client retries in an outage. A login and a write on each node must outlast that.
+/// Hangs all disks for longer than a client retries in an outage. A login and a write on each node must
+/// outlast that.
 async fn hang_all_disks(cluster: &Cluster) -> Result<()> {
     cluster.query("CREATE TABLE test.delayed_rows (id INT PRIMARY KEY)").await;
     for process in cluster.processes() {

@@ -1,6 +1,7 @@
 //! Freeing space on a full disk. `raft.disk-capacity` makes the disk small, which needs no privileges.
 //!
-//! The Raft log stays below the size at which it is purged. So all data takes twice its size, of which half can be freed.
+//! The Raft log stays below the size at which it is purged. So all data takes twice its size, of which half
+//! can be freed.
 
 use anyhow::{Result, ensure};
 use mysql_async::Conn;
@@ -91,7 +92,8 @@ async fn drop_and_delete_free_a_full_disk_also_after_a_backup() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn purge_frees_a_full_disk_although_garbage_collection_is_held() -> Result<()> {
-    // The table has 16 MB, and the binary log as much. So 65 MB are used before the purge, and 49 MB after it.
+    // The table has 16 MB, and the binary log as much. So 65 MB are used before the purge, and 49 MB after
+    // it.
     const BATCHES: u64 = 64;
     let mut db = Playground::start_configured(SETTINGS)?;
     let mut writer = Writer::start(&db, &["logged", "later"]).await?;

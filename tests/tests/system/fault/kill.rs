@@ -103,8 +103,8 @@ async fn kill_under_load() {
     cluster.assert_no_crashes();
 }
 
-/// Kills each node in turn, while clients on all of them contend for the same rows. The pause includes the wait
-/// for the locks of the killed node, which stays down meanwhile.
+/// Kills each node in turn, while clients on all of them contend for the same rows. The pause includes the
+/// wait for the locks of the killed node, which stays down meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_node_under_load() {
     let cluster = Cluster::launch(ClusterSpec { nodes: 3, ..ClusterSpec::default() }).await;

@@ -1,5 +1,5 @@
-//! A continuous insert workload that records every acknowledgement and failure. With contention, each insert is
-//! a transaction that also updates one of a few hot rows.
+//! A continuous insert workload that records every acknowledgement and failure. With contention, each insert
+//! is a transaction that also updates one of a few hot rows.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -153,7 +153,8 @@ impl WriteLoad {
     pub async fn rebalance(&self, servers: usize) {
         let requested_at = Mutex::new(None::<Instant>);
         eventually("every writer is connected to its assigned server", || async {
-            // A writer whose connection attempt times out fails over, and stays on the other server until asked again.
+            // A writer whose connection attempt times out fails over, and stays on the other server until
+            // asked again.
             let mut requested_at = requested_at.lock();
             if requested_at.is_none_or(|at| at.elapsed() > REBALANCE_RETRY_INTERVAL) {
                 self.round.fetch_add(1, Ordering::Relaxed);

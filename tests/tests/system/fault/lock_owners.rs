@@ -1,5 +1,5 @@
-//! Locks end with their owner, and only with it. Sessions on all three nodes hold locks of every kind, while each
-//! node in turn is killed or paused, and finally one node's disk hangs.
+//! Locks end with their owner, and only with it. Sessions on all three nodes hold locks of every kind, while
+//! each node in turn is killed or paused, and finally one node's disk hangs.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -211,8 +211,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Fails a node while all locks are held. Afterwards, each counter has been incremented once: by its first
-    /// holder if that has survived, and otherwise by a session that took the lock over.
+    /// Fails a node while all locks are held. Afterwards, each counter has been incremented once: by its
+    /// first holder if that has survived, and otherwise by a session that took the lock over.
     async fn fail_node(&self, victim: usize, failure: Failure) -> Result<()> {
         let guards_leader = self.place_leaders(victim).await?;
         let mut lost = vec![];

@@ -1,4 +1,5 @@
-//! Random splits, merges and leader transfers of the regions that the workloads use. They continue during faults.
+//! Random splits, merges and leader transfers of the regions that the workloads use. They continue during
+//! faults.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -127,7 +127,8 @@ async fn checkers_detect_weakened_workloads() {
     }
 }
 
-/// Makes PD forget the generations of the stopped stores, so that old copies of their directories go unnoticed.
+/// Makes PD forget the generations of the stopped stores, so that old copies of their directories go
+/// unnoticed.
 async fn forget_generations(cluster: &Cluster) {
     let client = cluster.client().await;
     let mut pd = PdClient::connect(rutile_net::endpoint(&cluster.pd_endpoints()[0]).unwrap()).await.unwrap();
@@ -160,8 +161,8 @@ async fn checkers_detect_lost_synced_writes() {
     kill_stores();
     victims.iter().for_each(|node| copy(&stash(*node), &cluster.data_dir(*node)));
     forget_generations(&cluster).await;
-    // The intact store stays down. It would either repair the other two or, once their committed logs differ from
-    // its own, stall a region for good.
+    // The intact store stays down. It would either repair the other two or, once their committed logs differ
+    // from its own, stall a region for good.
     victims.iter().for_each(|node| cluster[*node].spawn().unwrap());
     workload.wait_for_progress().await;
     let violations = workload.check().await;

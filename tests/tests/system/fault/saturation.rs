@@ -1,5 +1,5 @@
-//! Nodes whose CPUs are saturated by SQL statements hold no elections. Other load on the machine can cause some, so the
-//! test runs only in `make soak`.
+//! Nodes whose CPUs are saturated by SQL statements hold no elections. Other load on the machine can cause
+//! some, so the test runs only in `make soak`.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

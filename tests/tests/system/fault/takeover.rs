@@ -1,7 +1,7 @@
 //! The takeover of jobs of every kind on three nodes, within this release and between it and release 0.5.0.
 //!
-//! `rutile_cluster::jobs` enumerates the orders of claims and writes in a model. These tests check that every kind
-//! continues after each fault, and that nothing is lost or done twice.
+//! `rutile_cluster::jobs` enumerates the orders of claims and writes in a model. These tests check that every
+//! kind continues after each fault, and that nothing is lost or done twice.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -177,8 +177,8 @@ impl Jobs {
         Ok(HeldJobs { change_id, holder_id, _clients: vec![writer, changer, holder, cloner] })
     }
 
-    /// Injects a fault into a node that owns a schema change and a clone, and checks that all jobs continue without it.
-    /// The node then returns, with `executable` if it has to be restarted.
+    /// Injects a fault into a node that owns a schema change and a clone, and checks that all jobs continue
+    /// without it. The node then returns, with `executable` if it has to be restarted.
     fn lose_node(&mut self, victim: usize, fault: Fault, executable: Option<&Path>) -> Result<()> {
         self.rounds += 1;
         let survivor = (victim + 1) % NODES;
@@ -343,7 +343,8 @@ fn every_kind_of_job_continues_after_a_stall_and_a_kill_of_its_server() -> Resul
     jobs.check_lists()
 }
 
-/// Replacing all nodes moves every job from one release to the other. In between, the nodes of both releases stall.
+/// Replacing all nodes moves every job from one release to the other. In between, the nodes of both releases
+/// stall.
 #[test]
 #[ignore = "needs RUTILE_PREVIOUS_BIN"]
 fn previous_release_hands_over_its_jobs_and_takes_them_back() -> Result<()> {
@@ -355,7 +356,8 @@ fn previous_release_hands_over_its_jobs_and_takes_them_back() -> Result<()> {
     for (fault, executable) in [(Fault::Kill, None), (Fault::Kill, old), (Fault::Stop, None)] {
         for node in 0..NODES {
             jobs.lose_node(node, fault, executable)?;
-            // One node has the target release, so it loses its jobs to the other release. Next, one node lacks it.
+            // One node has the target release, so it loses its jobs to the other release. Next, one node
+            // lacks it.
             if matches!(fault, Fault::Kill) && node < NODES - 1 {
                 jobs.lose_node(2 * node, Fault::Stall, None)?;
             }

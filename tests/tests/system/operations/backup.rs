@@ -113,7 +113,8 @@ fn backup_restores_into_another_cluster() -> Result<()> {
     );
     ensure!(sql(to, "USE shop2; DELETE FROM item; SELECT COUNT(*) FROM note")? == "0");
 
-    // Overwrite all data of the full backup. Its layout varies, and a restore does not read superseded blocks.
+    // Overwrite all data of the full backup. Its layout varies, and a restore does not read superseded
+    // blocks.
     shell.run("shred --exact --iterations=1 $(ls -d all/data/* | sed -n 1p)/*")?;
     expect_failure(rutile("restore", to), "is corrupt")?;
     expect_failure(sql(to, "USE shop"), "1049")?;
@@ -168,7 +169,8 @@ fn continuous_backup_follows_schema_changes() -> Result<()> {
     Ok(())
 }
 
-/// Two tasks go through a crash. The schedule deletes what has expired, and the log loses its history in an outage.
+/// Two tasks go through a crash. The schedule deletes what has expired, and the log loses its history in an
+/// outage.
 #[test]
 fn scheduled_and_continuous_backups_look_after_themselves() -> Result<()> {
     let shell = Shell::new()?;
@@ -246,8 +248,8 @@ fn scheduled_and_continuous_backups_look_after_themselves() -> Result<()> {
     )
 }
 
-/// A prepared transaction neither delays a backup nor is part of it. Its commit belongs to the next one, although
-/// it started before the first.
+/// A prepared transaction neither delays a backup nor is part of it. Its commit belongs to the next one,
+/// although it started before the first.
 #[test]
 fn backup_includes_an_xa_transaction_once_it_has_committed() -> Result<()> {
     let shell = Shell::new()?;
@@ -327,7 +329,8 @@ fn interrupted_backup_and_restore_resume() -> Result<()> {
                 "dd if=/dev/zero of=$(ls -tr big/data/*/* | sed -n 1p) bs=1k seek=100 count=1 conv=notrunc",
             )?;
         }
-        // The rate per job keeps the blocks at 1 MB. A larger one could take the restore past half before its first checkpoint.
+        // The rate per job keeps the blocks at 1 MB. A larger one could take the restore past half before its
+        // first checkpoint.
         let resumed = shell.run(&format!("{line} --rate-limit 4 --jobs 4"))?;
         ensure!(resumed.contains("interrupted backup") == (kind == "backup"));
     }

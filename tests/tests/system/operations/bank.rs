@@ -1,4 +1,5 @@
-//! The load of the upgrade tests: transfers of money through every SQL server, and the checks that none is lost.
+//! The load of the upgrade tests: transfers of money through every SQL server, and the checks that none is
+//! lost.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -39,7 +40,8 @@ pub fn create(port: u16) -> Result<()> {
     sql(port, &statements).map(drop)
 }
 
-/// Transfers money until `stop` is set. Returns the ids of the acknowledged transfers, and the unexpected errors.
+/// Transfers money until `stop` is set. Returns the ids of the acknowledged transfers, and the unexpected
+/// errors.
 fn transfer(port: u16, first_id: u32, client: &Client, stop: &AtomicBool) -> (Vec<u32>, Vec<String>) {
     let mut acknowledged = Vec::new();
     let mut errors = Vec::new();
@@ -77,8 +79,9 @@ pub fn wait_for_progress(clients: &[Client]) -> Result<()> {
     })
 }
 
-/// Runs `steps` beside one client for each port. Then checks that no client saw an unexpected error or a wrong total, that
-/// every acknowledged transfer is stored, and that the balances and the indexes agree with the transfers.
+/// Runs `steps` beside one client for each port. Then checks that no client saw an unexpected error or a
+/// wrong total, that every acknowledged transfer is stored, and that the balances and the indexes agree with
+/// the transfers.
 pub fn under_load(ports: &[u16], steps: impl FnOnce(&[Client]) -> Result<()>) -> Result<()> {
     let clients: Vec<Client> = ports.iter().map(|_| Client::default()).collect();
     let stop = AtomicBool::new(false);

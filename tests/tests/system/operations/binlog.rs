@@ -1,5 +1,5 @@
-//! The binary log as its consumers see it: a MariaDB replica and a stream reader under faults, snapshot positions, and
-//! a MySQL replica.
+//! The binary log as its consumers see it: a MariaDB replica and a stream reader under faults, snapshot
+//! positions, and a MySQL replica.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -49,7 +49,8 @@ impl LogStatus {
     }
 }
 
-/// A copy of the table `account`, maintained from the binary log. Its first two columns are the id and the balance.
+/// A copy of the table `account`, maintained from the binary log. Its first two columns are the id and the
+/// balance.
 struct Ledger {
     uuid: String,
     balances: HashMap<i64, i64>,
@@ -79,8 +80,8 @@ impl Ledger {
         Ok(conn.get_binlog_stream(request).await?)
     }
 
-    /// Applies the transactions of a stream until `is_done` or until the stream breaks. Fails if a GTID is out of
-    /// sequence, a row's old value is not the ledger's, or a transaction changes the total.
+    /// Applies the transactions of a stream until `is_done` or until the stream breaks. Fails if a GTID is
+    /// out of sequence, a row's old value is not the ledger's, or a transaction changes the total.
     async fn apply(&mut self, mut stream: BinlogStream, is_done: impl Fn(u64) -> bool) -> Result<()> {
         let mut pending = self.balances.clone();
         while !is_done(self.gtid) {

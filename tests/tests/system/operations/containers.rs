@@ -34,7 +34,8 @@ fn compose_file_commands_are_valid() -> Result<()> {
     Ok(())
 }
 
-/// The image's default command is valid and serves only the MySQL port to the network. The documented ports are exposed.
+/// The image's default command is valid and serves only the MySQL port to the network. The documented ports
+/// are exposed.
 #[test]
 fn the_image_starts_the_playground() -> Result<()> {
     let image = read("Dockerfile")?;

@@ -1,5 +1,5 @@
-//! Encryption at rest: a marker is written through every path to the disk, and searched for in every file. The same
-//! clusters then serve for the statements that concern encryption.
+//! Encryption at rest: a marker is written through every path to the disk, and searched for in every file.
+//! The same clusters then serve for the statements that concern encryption.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,7 +23,8 @@ const KV_SETTINGS: &str =
     "[engine]\nwrite-buffer-size = '4MiB'\n[copr]\ncolumn-cache-size = '2MiB'\ncolumn-files-size = '64MiB'\n";
 const ROTATE: &str = "ALTER INSTANCE ROTATE INNODB MASTER KEY";
 
-/// The source files that create temporary files, as the fault `keep-temporary-files` puts them into their names.
+/// The source files that create temporary files, as the fault `keep-temporary-files` puts them into their
+/// names.
 const TEMPORARY_FILES: [&str; 8] = [
     "kv-copr-src-spill",
     "client-src-feed-sorter",
@@ -48,8 +49,8 @@ const NAMED_FILES: [(&str, &str); 9] = [
     ("node-1.log", "-error"),
 ];
 
-/// Returns the tags that follow the marker, in bytes or in hexadecimal. Memcomparable encoding, however often it is
-/// applied, only inserts bytes 0xFF into it.
+/// Returns the tags that follow the marker, in bytes or in hexadecimal. Memcomparable encoding, however often
+/// it is applied, only inserts bytes 0xFF into it.
 fn tags_in(mut bytes: Vec<u8>) -> Vec<&'static str> {
     bytes.retain(|byte| !matches!(byte, 0xff | b'f' | b'F'));
     let has = |text: &str| memmem::find(&bytes, text.as_bytes()).is_some();
@@ -139,7 +140,8 @@ async fn expect(conn: &mut Conn, sql: &str, start: &str) -> Result<()> {
     Ok(())
 }
 
-/// Writes the marker on a single node. Random bytes surround it, so that it survives the binlog's compression.
+/// Writes the marker on a single node. Random bytes surround it, so that it survives the binlog's
+/// compression.
 async fn write_marker(cluster: &Cluster, outside: &Path) -> Result<()> {
     let input = outside.join("rows.tsv");
     let rows: Vec<String> = (0..ROWS).map(|id| format!("{id}\t{MARKER}-load-{id:050}\n")).collect();
@@ -194,7 +196,8 @@ async fn write_marker(cluster: &Cluster, outside: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes the marker, grows the cluster to `nodes`, and returns what the searches before and after that have found.
+/// Writes the marker, grows the cluster to `nodes`, and returns what the searches before and after that have
+/// found.
 async fn run(
     nodes: usize,
     outside: &Path,

@@ -1,4 +1,5 @@
-//! A commit below a resolved timestamp stops the binary log and continuous backup, until an operator restarts them.
+//! A commit below a resolved timestamp stops the binary log and continuous backup, until an operator restarts
+//! them.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -18,7 +19,8 @@ use super::machines::{Shell, expect_contains, expect_failure, sql};
 const MISSING: &str = "is missing from the change feed";
 const MARKER: &[u8] = b"deleted in the past";
 
-/// Deletes the row that contains `MARKER`, as a client does that takes its commit timestamp before the prewrite.
+/// Deletes the row that contains `MARKER`, as a client does that takes its commit timestamp before the
+/// prewrite.
 async fn delete_row(
     db: &Playground,
     client: &Client,

@@ -159,7 +159,8 @@ pub fn numbers(count: u32) -> String {
     )
 }
 
-/// Returns `N` loopback addresses that no other test uses, so that servers can listen on their default ports there.
+/// Returns `N` loopback addresses that no other test uses, so that servers can listen on their default ports
+/// there.
 pub fn private_hosts<const N: usize>() -> Result<[Ipv4Addr; N]> {
     let [unique] = ports::free()?;
     let [high, low] = unique.to_be_bytes();
@@ -200,7 +201,8 @@ impl TlsCluster {
         let store = "[gc]\npoll-interval = '500ms'\n[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'";
         std::fs::write(shell.path("kv.toml"), store)?;
         let server = match executable {
-            // Release 0.5.0 accepts this former spelling, so the new release must accept it after the upgrade.
+            // Release 0.5.0 accepts this former spelling, so the new release must accept it after the
+            // upgrade.
             Some(_) => "gc_life_time_seconds = 8".to_owned(),
             None => format!("gc-life-time = '8s'\nbackup-dir = '{}'", shell.path("backups")),
         };

@@ -1,4 +1,5 @@
-//! The preferred node behind the HAProxy of `deploy/`: clients and leaders move together, and only when they must.
+//! The preferred node behind the HAProxy of `deploy/`: clients and leaders move together, and only when they
+//! must.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

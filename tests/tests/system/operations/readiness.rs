@@ -1,5 +1,5 @@
-//! `/ready`, stop signals, rolling restarts behind the HAProxy of `deploy/`, and servers that must not serve their cached
-//! catalog.
+//! `/ready`, stop signals, rolling restarts behind the HAProxy of `deploy/`, and servers that must not serve
+//! their cached catalog.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -85,7 +85,8 @@ pub(super) fn wait_for_haproxy(shell: &Shell) -> Result<()> {
     shell.wait("test $(curl -sS --unix-socket admin 'http://haproxy/;csv' | grep -c '^rutile,node.*,UP,.*,L7OK,') = 3")
 }
 
-/// Increments row `id` in transactions, on a connection that it validates as a pool would. Any other error ends it.
+/// Increments row `id` in transactions, on a connection that it validates as a pool would. Any other error
+/// ends it.
 async fn run_pooled_client(port: u16, id: u64, commits: Arc<AtomicU64>, stop: Arc<AtomicBool>) -> Result<()> {
     let mut conn = connect(port, "test").await?;
     while !stop.load(Ordering::Relaxed) {

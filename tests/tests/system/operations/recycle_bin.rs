@@ -1,4 +1,5 @@
-//! The recycle bin. `transactions::gc` tests its bounds and the deletion of data, and `binlog` its effect on a replica.
+//! The recycle bin. `transactions::gc` tests its bounds and the deletion of data, and `binlog` its effect on
+//! a replica.
 
 use anyhow::{Result, ensure};
 use rutile_tests::process::Playground;

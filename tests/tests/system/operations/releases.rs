@@ -1,4 +1,5 @@
-//! Metadata and locks that earlier releases have left behind stay usable. `scripts/release-data.sh` creates the archives.
+//! Metadata and locks that earlier releases have left behind stay usable. `scripts/release-data.sh` creates
+//! the archives.
 
 use anyhow::{Context, Result, ensure};
 use rutile_tests::ports;

@@ -1,8 +1,8 @@
 //! Rolling upgrades under load, the way back, and the step that ends it.
 //!
-//! The test build imitates a later release if `RUTILE_TEST_RELEASE` names one. Once that is enabled, it writes rows that it
-//! cannot read without the variable. The tests named `previous_release_…` start from the executable that
-//! `RUTILE_PREVIOUS_BIN` names instead.
+//! The test build imitates a later release if `RUTILE_TEST_RELEASE` names one. Once that is enabled, it
+//! writes rows that it cannot read without the variable. The tests named `previous_release_…` start from the
+//! executable that `RUTILE_PREVIOUS_BIN` names instead.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -14,7 +14,8 @@ use super::machines::{Shell, expect_contains, private_hosts, source, sql, start}
 const DEFAULT: u16 = 10780;
 const FORMER: u16 = 10080;
 
-/// Checks that a server answers on the `expected` ones of the two default ports, and does not listen on the others.
+/// Checks that a server answers on the `expected` ones of the two default ports, and does not listen on the
+/// others.
 fn expect_ports(shell: &Shell, host: Ipv4Addr, expected: &[u16]) -> Result<()> {
     for port in expected {
         shell.wait(&format!("curl -fsS --noproxy '*' http://{host}:{port}/ready"))?;

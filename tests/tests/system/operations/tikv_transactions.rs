@@ -188,8 +188,8 @@ async fn commit_with_a_lost_response_succeeds_once() -> Result<()> {
     };
     let commit: RequestMatcher =
         |cmd| matches!(cmd, Cmd::Commit(commit) if commit.keys.iter().any(|key| key.starts_with(TABLES)));
-    // Each statement changes two rows. A split separates them after the first of each pair of prewrites, so that the
-    // second is an async commit. A scan commits in two phases.
+    // Each statement changes two rows. A split separates them after the first of each pair of prewrites, so
+    // that the second is an async commit. A scan commits in two phases.
     let cases = [
         (commit, "UPDATE t SET v = v + 1 WHERE id > 98"),
         (prewrite, "UPDATE t SET v = v + 1 WHERE id IN (1, 2)"),

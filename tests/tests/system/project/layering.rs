@@ -134,8 +134,8 @@ fn import_graph(src: &Path) -> ImportGraph {
     child_import_graph(src, "lib.rs", "crate::")
 }
 
-/// Returns the imports between the children of a module. Its directory is `src`, its own file is `parent_file`, and the
-/// paths of its children start with `prefix`.
+/// Returns the imports between the children of a module. Its directory is `src`, its own file is
+/// `parent_file`, and the paths of its children start with `prefix`.
 fn child_import_graph(src: &Path, parent_file: &str, prefix: &str) -> ImportGraph {
     // An item that the parent re-exports belongs to the module that it comes from.
     let parent = fs::read_to_string(src.join(parent_file)).expect("the parent module");
@@ -246,7 +246,8 @@ fn front_end_does_not_depend_on_the_kv_client() {
     }
 }
 
-/// Returns the names of the packages that the crate in `dir` depends on, directly or through the workspace's crates.
+/// Returns the names of the packages that the crate in `dir` depends on, directly or through the workspace's
+/// crates.
 fn reachable_dependencies(dir: &str) -> BTreeSet<String> {
     let workspace = fs::read_to_string(root().join("Cargo.toml")).expect("manifest");
     let mut found = BTreeSet::new();
@@ -291,7 +292,8 @@ fn workspace_hack_unifies_every_dependency() {
     }
 }
 
-/// The transaction's state, the locking code, the committer and `Transaction` build on each other in this order.
+/// The transaction's state, the locking code, the committer and `Transaction` build on each other in this
+/// order.
 #[test]
 fn transaction_client_has_no_import_cycles() {
     let graph = child_import_graph(&root().join("kv/client/src/txn"), "mod.rs", "crate::txn::");

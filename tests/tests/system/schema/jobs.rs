@@ -400,8 +400,8 @@ async fn job_that_keeps_being_interrupted_is_rolled_back() -> Result<()> {
     db.stop()
 }
 
-/// A job that can no longer be rolled back has been interrupted four times. One more crash pauses it, but an orderly
-/// restart does not.
+/// A job that can no longer be rolled back has been interrupted four times. One more crash pauses it, but an
+/// orderly restart does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn irrevocable_job_is_paused_by_crashes_only() -> Result<()> {
     let mut db = Playground::start_configured("[sql]\ngraceful-shutdown = \"100ms\"\n")?;
@@ -443,8 +443,8 @@ async fn irrevocable_job_is_paused_by_crashes_only() -> Result<()> {
     db.stop()
 }
 
-/// A rebuild is paused during a catch-up round that ends with a duplicate of the new primary key. The repeated
-/// round must report the duplicate instead of deleting the row that has the key.
+/// A rebuild is paused during a catch-up round that ends with a duplicate of the new primary key. The
+/// repeated round must report the duplicate instead of deleting the row that has the key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resumed_rebuild_reports_duplicate_key() -> Result<()> {
     const ROWS: u64 = 20_000;

@@ -1,5 +1,6 @@
-//! Random sequences of schema changes and writes on a filled table. Each statement must succeed or fail as on MySQL, and
-//! leave the same columns, indexes and rows. `random_changes.txt` has the grammar of the statements.
+//! Random sequences of schema changes and writes on a filled table. Each statement must succeed or fail as on
+//! MySQL, and leave the same columns, indexes and rows. `random_changes.txt` has the grammar of the
+//! statements.
 
 use anyhow::{Context, Result, bail, ensure};
 use mysql_async::prelude::Queryable;
@@ -129,8 +130,8 @@ struct Servers {
 }
 
 impl Servers {
-    /// Runs a statement on both servers, and returns whether it succeeded. The errors may differ, because a statement can
-    /// have several.
+    /// Runs a statement on both servers, and returns whether it succeeded. The errors may differ, because a
+    /// statement can have several.
     async fn run(&mut self, mut sql: &str) -> Result<bool> {
         let mut expected = attempt(&mut self.mysql, sql).await?;
         if let (Some((1845 | 1846, _)), Some(plain)) = (&expected, sql.strip_suffix(IN_PLACE)) {

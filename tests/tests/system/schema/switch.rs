@@ -1,4 +1,5 @@
-//! The step that shows a new definition or gives a table new IDs, beside the transactions that it must wait for.
+//! The step that shows a new definition or gives a table new IDs, beside the transactions that it must wait
+//! for.
 
 use mysql_async::Error::Server;
 use rutile_client::{Client, ScanOptions, TxnOptions};

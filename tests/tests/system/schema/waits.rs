@@ -112,8 +112,8 @@ async fn waiting_ddl_respects_lock_wait_timeout() -> Result<()> {
     db.stop()
 }
 
-/// The request of a stalled server ends with its lease. Afterwards it queues again, behind the transactions that have
-/// begun meanwhile.
+/// The request of a stalled server ends with its lease. Afterwards it queues again, behind the transactions
+/// that have begun meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn truncate_waits_again_after_its_server_has_stalled() -> Result<()> {
     let mut db = Playground::start()?;
@@ -142,7 +142,8 @@ async fn truncate_waits_again_after_its_server_has_stalled() -> Result<()> {
     db.stop()
 }
 
-/// A schema change does not wait for a stalled server, whose transactions would misread the rows written afterwards.
+/// A schema change does not wait for a stalled server, whose transactions would misread the rows written
+/// afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_transaction_reads_no_new_rows_with_an_old_definition() -> Result<()> {
     let mut db = Playground::start()?;
@@ -186,7 +187,8 @@ async fn stalled_transaction_reads_no_new_rows_with_an_old_definition() -> Resul
     db.stop()
 }
 
-/// A drop does not wait for a stalled server. Its queries continue in their snapshots, but purged rows would be missing there.
+/// A drop does not wait for a stalled server. Its queries continue in their snapshots, but purged rows would
+/// be missing there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_query_fails_if_its_table_is_purged() -> Result<()> {
     const ROWS: usize = 30_000;

@@ -95,7 +95,8 @@ async fn wait_for_verifications(conn: &mut Conn, expected: u64) -> Result<(u64, 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_plan_replaces_baseline_only_if_faster() -> Result<()> {
     // Verification compares running times, so the plans must differ by far more than a busy machine can delay
-    // either. One column is unique and the other constant: the right index reads 600 rows, the wrong one 12 million.
+    // either. One column is unique and the other constant: the right index reads 600 rows, the wrong one 12
+    // million.
     const QUERY: &str = "SELECT SUM((SELECT i.n FROM t i WHERE i.a = o.a AND i.b = o.b LIMIT 1)) \
         FROM t o WHERE o.id > 19400";
     const MAKE_A_UNIQUE: &str = "UPDATE t SET a = id, b = 0";

@@ -84,7 +84,8 @@ async fn fill(conn: &mut Conn) -> Result<()> {
     Ok(())
 }
 
-/// Finds the row key prefix of the table that has `rows_min` rows or more by scanning, because its id is not exposed.
+/// Finds the row key prefix of the table that has `rows_min` rows or more by scanning, because its id is not
+/// exposed.
 async fn row_key_prefix(client: &Client, rows_min: usize) -> Result<Vec<u8>> {
     let snapshot = client.snapshot(client.timestamp().await?);
     let mut best = (0, Vec::new());

@@ -1,4 +1,5 @@
-//! Privileges on what a statement causes: skipping triggers, expiring rows, giving roles and writing task records.
+//! Privileges on what a statement causes: skipping triggers, expiring rows, giving roles and writing task
+//! records.
 
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;

@@ -1,5 +1,5 @@
-//! Long statements yield to short ones, unless others wait for them. New transactions queue, but never for long behind
-//! those that only wait.
+//! Long statements yield to short ones, unless others wait for them. New transactions queue, but never for
+//! long behind those that only wait.
 
 use std::process::Command;
 use std::time::Duration;

@@ -223,7 +223,8 @@ async fn searches_follow_the_transaction() -> Result<()> {
     db.stop()
 }
 
-/// One plan serves all search strings, except that a plan for two equal strings does not serve different ones.
+/// One plan serves all search strings, except that a plan for two equal strings does not serve different
+/// ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cached_plans_serve_other_search_strings() -> Result<()> {
     const QUERY: &str =

@@ -1,4 +1,5 @@
-//! The standard steps of hardening a MySQL server. They are not among the `.slt` cases because they affect all accounts.
+//! The standard steps of hardening a MySQL server. They are not among the `.slt` cases because they affect
+//! all accounts.
 
 use anyhow::Result;
 use rutile_tests::process::{Playground, SqlServer};

@@ -14,7 +14,8 @@ use rutile_tests::wait::until_async;
 const NUMBERS: &str =
     "(WITH RECURSIVE r (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE n < 900) SELECT n FROM r) r";
 
-/// Creates the account `u`, which owns the database `own` and may run the routines of `s`. Returns root's connection.
+/// Creates the account `u`, which owns the database `own` and may run the routines of `s`. Returns root's
+/// connection.
 async fn set_up(db: &Playground) -> Result<Conn> {
     let mut root = db.connect("").await?;
     root.query_drop("CREATE DATABASE own; CREATE DATABASE s; USE s; CREATE USER u").await?;
@@ -102,8 +103,8 @@ async fn idle_sockets_leave_file_descriptors_for_storage() -> Result<()> {
     for port in [ports.status, ports.pd, ports.kv, ports.sql] {
         let silent = (0..330).map(|_| TcpStream::connect(localhost(port))).collect::<Result<Vec<_>, _>>()?;
         if port == ports.sql {
-            // Connections register in any order, and each may displace an unfinished login. Wait until every one
-            // has been greeted or closed.
+            // Connections register in any order, and each may displace an unfinished login. Wait until every
+            // one has been greeted or closed.
             for socket in &silent {
                 socket.set_read_timeout(Some(std::time::Duration::from_secs(60)))?;
                 drop(socket.peek(&mut [0]));

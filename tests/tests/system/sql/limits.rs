@@ -216,8 +216,8 @@ async fn exceeding_memory_quota_fails_only_that_statement() -> Result<()> {
     db.stop()
 }
 
-/// Starts another SQL server, on which a statement proves that it spills by failing with [`SPILL_LIMIT_REACHED`]. Its memory
-/// limit makes a set of keys spill at 16 MiB.
+/// Starts another SQL server, on which a statement proves that it spills by failing with
+/// [`SPILL_LIMIT_REACHED`]. Its memory limit makes a set of keys spill at 16 MiB.
 async fn with_spill_limit(db: &Playground, limit: &str) -> Result<(SqlServer, Conn)> {
     let server = SqlServer::start_with(db, &["--memory-limit", "1GiB", "--spill-limit", limit])?;
     let conn = rutile_tests::process::connect(server.port, "").await?;
@@ -343,7 +343,8 @@ async fn recursive_union_distinct_spills() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start_configured("memory-limit = '1GiB'\n")?;
     let mut conn = db.connect("").await?;
-    // The rows take less than 7 MB of disk space. Their set takes more than 10 MB, because sort keys are longer.
+    // The rows take less than 7 MB of disk space. Their set takes more than 10 MB, because sort keys are
+    // longer.
     let (server, mut limited) = with_spill_limit(&db, "8MiB").await?;
     for conn in [&mut conn, &mut limited] {
         conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
@@ -355,7 +356,8 @@ async fn recursive_union_distinct_spills() -> Result<()> {
             FROM seeds {step}) SELECT CONCAT_WS(',', COUNT(*), SUM(n), COUNT(missing), MAX(LENGTH(c))) FROM r"
         )
     };
-    // Each of 200 chains of 320 rows returns to an early or a late row, in upper case, which the collation ignores.
+    // Each of 200 chains of 320 rows returns to an early or a late row, in upper case, which the collation
+    // ignores.
     let distinct = query(
         "UNION SELECT IF(n < 63800, n + 200, n % 200 + n % 2 * 60000), IF(n < 63800, c, UPPER(c)), missing FROM r",
     );
@@ -552,8 +554,8 @@ async fn explain_output_counts_against_the_quota() -> Result<()> {
     db.stop()
 }
 
-/// A server that was paused for longer than its schema lease recovers immediately. Its open transactions have lost
-/// their metadata locks, and fail.
+/// A server that was paused for longer than its schema lease recovers immediately. Its open transactions have
+/// lost their metadata locks, and fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn server_recovers_after_schema_lease_expires() -> Result<()> {
     use nix::sys::signal::{Signal, kill};
@@ -693,7 +695,8 @@ async fn large_rows_are_streamed_and_memory_is_released() -> Result<()> {
     db.stop()
 }
 
-/// A large sort waits while the only slot is taken and memory is scarce, but not behind a stalled query that needs little.
+/// A large sort waits while the only slot is taken and memory is scarce, but not behind a stalled query that
+/// needs little.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_queries_queue_while_memory_is_scarce() -> Result<()> {
     const SORTED: &str = "(SELECT v FROM q.t ORDER BY v LIMIT 100000) sorted";

@@ -131,7 +131,8 @@ async fn parallel_jobs_change_no_result() -> Result<()> {
     let plan: Vec<Row> = conn.query(format!("EXPLAIN FORMAT=ROW {filtered}")).await?;
     let is_projection = |row: &Row| row.get::<String, _>(0).is_some_and(|id| id.contains("Projection"));
     ensure!(plan.iter().filter(|row| is_projection(row)).count() >= 2, "{plan:?}");
-    // The joins that output only one side, and perhaps a mark. `$` is a condition on `t` that all rows satisfy.
+    // The joins that output only one side, and perhaps a mark. `$` is a condition on `t` that all rows
+    // satisfy.
     for template in [
         "SELECT s, EXISTS (SELECT 1 FROM u WHERE u.k = t.k AND t.g < u.g) FROM t WHERE $",
         "SELECT s FROM t WHERE $ AND NOT EXISTS (SELECT 1 FROM u WHERE u.k = t.k AND t.g < u.g)",

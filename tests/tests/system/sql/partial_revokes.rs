@@ -1,4 +1,5 @@
-//! Partial revokes. They are not among the `.slt` cases because `partial_revokes` changes the meaning of all grants.
+//! Partial revokes. They are not among the `.slt` cases because `partial_revokes` changes the meaning of all
+//! grants.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use rutile_tests::process::{Playground, SqlServer};
 
 use super::accounts::{connect_as, error_code};
 
-/// Runs a script in the format of `partial_revokes.txt`. `root` uses the first port, and all other users the second.
+/// Runs a script in the format of `partial_revokes.txt`. `root` uses the first port, and all other users the
+/// second.
 pub(super) async fn run_script(ports: [u16; 2], script: &str) -> Result<()> {
     let mut sessions: BTreeMap<&str, Conn> = BTreeMap::new();
     let mut lines =

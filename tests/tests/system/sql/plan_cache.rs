@@ -1,5 +1,5 @@
-//! The plan cache: statements that differ only in literals share a plan, and return the same results as if planned
-//! separately.
+//! The plan cache: statements that differ only in literals share a plan, and return the same results as if
+//! planned separately.
 
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
@@ -7,8 +7,8 @@ use mysql_async::{Column, Conn, Row, Value};
 use rutile_tests::process::Playground;
 use rutile_tests::wait::until_async;
 
-/// Waits until the optimizer knows that a newly filled table is small. It learns that within a second, and then
-/// replaces the plans that assumed a large one.
+/// Waits until the optimizer knows that a newly filled table is small. It learns that within a second, and
+/// then replaces the plans that assumed a large one.
 pub(super) async fn wait_for_row_count(conn: &mut Conn, table: &str) -> Result<()> {
     until_async(&format!("the rows of {table} are counted"), async || {
         let plan: Option<Row> = conn.query_first(format!("EXPLAIN SELECT * FROM {table}")).await?;
@@ -316,7 +316,8 @@ async fn varying_limits_items_and_row_lists_share_a_plan() -> Result<()> {
         "SELECT id FROM t WHERE (a, b) IN (#) ORDER BY id",
         "SELECT id FROM t WHERE (s, b) IN (($, $), (2, 2), (4, 4)) ORDER BY id",
     ] {
-        // The first execution adds the shape, the second pins the literals, and the third finds that they vary.
+        // The first execution adds the shape, the second pins the literals, and the third finds that they
+        // vary.
         for (run, number) in (17..=26).enumerate() {
             let rows: Vec<String> = (1..=number).map(|b| format!("({}, {b})", b % 2)).collect();
             let sql = template.replace('$', &number.to_string()).replace('#', &rows.join(", "));

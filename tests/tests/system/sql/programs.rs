@@ -209,8 +209,8 @@ async fn wait_for_rows(conn: &mut Conn, table: &str, count: i64) -> Result<()> {
     until_async(&format!("{table} grows"), async || Ok(value(conn, &rows).await? >= wanted)).await
 }
 
-/// A trigger applies on every server once CREATE TRIGGER has returned, and an event survives the loss of either
-/// server without running twice.
+/// A trigger applies on every server once CREATE TRIGGER has returned, and an event survives the loss of
+/// either server without running twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn triggers_and_events_work_across_servers() -> Result<()> {
     let mut cluster = Cluster::with_stores(1)?;

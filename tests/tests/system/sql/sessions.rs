@@ -118,7 +118,8 @@ async fn locked_tables_are_locked_on_every_server() -> Result<()> {
     db.stop()
 }
 
-/// Global locks block all schema changes on every server. The backup lock does not block or wait for transactions.
+/// Global locks block all schema changes on every server. The backup lock does not block or wait for
+/// transactions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn global_locks_block_schema_changes() -> Result<()> {
     let mut db = Playground::start()?;
@@ -153,7 +154,8 @@ async fn global_locks_block_schema_changes() -> Result<()> {
     db.stop()
 }
 
-/// A statement without the privilege fails before it requests a lock, behind which other sessions would queue.
+/// A statement without the privilege fails before it requests a lock, behind which other sessions would
+/// queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unprivileged_statements_request_no_metadata_lock() -> Result<()> {
     const TABLE_ACCESS_DENIED: u16 = 1142;

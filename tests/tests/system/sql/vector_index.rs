@@ -1,4 +1,5 @@
-//! Vector indexes: the queries that use them, their recall, and their consistency under writes, splits and crashes.
+//! Vector indexes: the queries that use them, their recall, and their consistency under writes, splits and
+//! crashes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -138,8 +139,8 @@ async fn optimizer_recognizes_the_queries_of_frameworks() -> Result<()> {
     Ok(())
 }
 
-/// Inserts rows and changes them until the connection breaks. The writers have no rows in common, so any error of
-/// the server is caused by the index.
+/// Inserts rows and changes them until the connection breaks. The writers have no rows in common, so any
+/// error of the server is caused by the index.
 async fn write_until_broken(mut conn: Conn, next_id: Arc<AtomicU32>, seed: u64) -> Result<()> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut own = Vec::new();

@@ -1,5 +1,5 @@
-//! AUTO_INCREMENT with several sessions and servers, the insert id of the OK packet, and the memory that writes
-//! use.
+//! AUTO_INCREMENT with several sessions and servers, the insert id of the OK packet, and the memory that
+//! writes use.
 
 use anyhow::{Result, ensure};
 use mysql_async::Conn;

@@ -90,8 +90,8 @@ async fn bulk_load_keeps_its_parents_until_it_is_published() -> Result<()> {
     .await?;
     let mut deleter = connect(cluster.sql[1].port, "test").await?;
     deleter.query_drop("SET innodb_lock_wait_timeout = 1, lock_wait_timeout = 1").await?;
-    // A bulk load changes the catalog when it begins, and again when it publishes its rows. The last column is the first of
-    // these changes at which the load has inserted the child.
+    // A bulk load changes the catalog when it begins, and again when it publishes its rows. The last column
+    // is the first of these changes at which the load has inserted the child.
     let cases = [
         ("first row", format!("INSERT INTO child VALUES {}", values(0)), 1),
         ("last row", format!("INSERT INTO child VALUES {}", values(LOADED_ROWS - 1)), 2),

@@ -276,7 +276,8 @@ async fn source_of_a_write_may_exceed_the_memory_quota() -> Result<()> {
         ensure!(conn.affected_rows() == rows, "{sql}: {} rows", conn.affected_rows());
         conn.query_drop("ROLLBACK").await?;
     }
-    // A bulk load shares the quota with a sort, or takes over more rows from the transaction than the quota holds.
+    // A bulk load shares the quota with a sort, or takes over more rows from the transaction than the quota
+    // holds.
     for (quota_mib, order) in [(32, "ORDER BY pad"), (16, "")] {
         let sql = format!(
             "TRUNCATE t; SET rutile_mem_quota_query = {quota_mib} << 20; \
@@ -302,8 +303,8 @@ async fn large_xa_transaction_reads_its_own_writes_and_commits() -> Result<()> {
     ensure!(value(&mut conn, BY_INDEX).await? == "2500 0");
     let mut other = db.connect("x").await?;
     other.query_drop("UPDATE t SET k = k + 10000").await?;
-    // The index entries in the snapshot do not fit the written rows. The first query corrects them in the overlay,
-    // which spills with the second update.
+    // The index entries in the snapshot do not fit the written rows. The first query corrects them in the
+    // overlay, which spills with the second update.
     for letter in ['a', 'b'] {
         conn.query_drop(format!("UPDATE t SET pad = REPEAT('{letter}', 8000)")).await?;
         let digest = value(&mut conn, BY_INDEX).await?;

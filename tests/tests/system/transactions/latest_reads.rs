@@ -1,7 +1,7 @@
 //! Autocommit reads by primary key, which take no timestamp, beside commits whose requests are delayed.
 //!
-//! The lease of a lock's holder bounds its commit timestamp. A commit that a read has missed must therefore fail if it
-//! insists on a timestamp from before that read.
+//! The lease of a lock's holder bounds its commit timestamp. A commit that a read has missed must therefore
+//! fail if it insists on a timestamp from before that read.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;

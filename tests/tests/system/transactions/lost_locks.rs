@@ -1,5 +1,5 @@
-//! Transactions whose locks are lost when the leader's store is killed. Each must fail, because another transaction may
-//! have held them meanwhile.
+//! Transactions whose locks are lost when the leader's store is killed. Each must fail, because another
+//! transaction may have held them meanwhile.
 
 use anyhow::{Context, Result, bail, ensure};
 use mysql_async::Conn;
@@ -7,8 +7,8 @@ use mysql_async::prelude::Queryable;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::wait::{until_async, wait_until};
 
-/// A transaction that is open while the leader dies. `{0}` to `{9}` in its statements are ids of its own rows, of
-/// which 0, 2 and 4 exist.
+/// A transaction that is open while the leader dies. `{0}` to `{9}` in its statements are ids of its own
+/// rows, of which 0, 2 and 4 exist.
 struct Case {
     name: &'static str,
     before: &'static str,
@@ -124,8 +124,8 @@ async fn transaction_fails_if_its_locks_are_lost() -> Result<()> {
     Ok(())
 }
 
-/// Each statement locks a unique index entry and waits for its row. The lock on the entry is lost, and the holder of
-/// the row removes the entry. A statement in a transaction fails, and an autocommit one runs again.
+/// Each statement locks a unique index entry and waits for its row. The lock on the entry is lost, and the
+/// holder of the row removes the entry. A statement in a transaction fails, and an autocommit one runs again.
 #[tokio::test(flavor = "multi_thread")]
 async fn statement_fails_if_its_lock_on_an_index_entry_is_lost() -> Result<()> {
     const DELETE: &str = "DELETE FROM t WHERE id = {2}";
@@ -150,7 +150,8 @@ async fn statement_fails_if_its_lock_on_an_index_entry_is_lost() -> Result<()> {
     other.query_drop("USE d").await?;
     other.query_drop("CREATE TABLE t (id INT PRIMARY KEY, u INT UNIQUE, v INT)").await?;
     other.query_drop("SPLIT TABLE t BY (0)").await?;
-    // The table's regions hold the index entries, the negative ids, the other ids, and the keys after the rows.
+    // The table's regions hold the index entries, the negative ids, the other ids, and the keys after the
+    // rows.
     let mut rows = 0_u64;
     wait_until("the rows are in a region of their own", || {
         let regions = cluster.ctl(&["region", "table", "d.t"])?;

@@ -18,7 +18,8 @@ const SETUP: &str = "CREATE TABLE t (id INT PRIMARY KEY, u INT UNIQUE, k INT, v 
 const RR: &str = "REPEATABLE READ";
 const RC: &str = "READ COMMITTED";
 
-/// An isolation level, a statement, the rows of `t` that it leaves locked, and a row whose INSERT waits or not.
+/// An isolation level, a statement, the rows of `t` that it leaves locked, and a row whose INSERT waits or
+/// not.
 type Case = (&'static str, &'static str, &'static [i64], &'static str, bool);
 
 #[rustfmt::skip]
@@ -99,8 +100,8 @@ async fn statements_lock_what_innodb_locks() -> Result<()> {
     Ok(())
 }
 
-/// An UPDATE that waits to insert an index entry holds the rows before it and none after it. It changes each row
-/// once and reports each warning once.
+/// An UPDATE that waits to insert an index entry holds the rows before it and none after it. It changes each
+/// row once and reports each warning once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_update_holds_no_later_row() -> Result<()> {
     let db = Playground::start()?;
@@ -143,8 +144,8 @@ async fn read_committed_update_is_semi_consistent() -> Result<()> {
     Ok(())
 }
 
-/// An autocommit INSERT that has to wait keeps the AUTO_INCREMENT value of its optimistic attempt, and a long scan
-/// that turns to the coprocessor still locks its whole range.
+/// An autocommit INSERT that has to wait keeps the AUTO_INCREMENT value of its optimistic attempt, and a long
+/// scan that turns to the coprocessor still locks its whole range.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn insert_behind_long_scan_keeps_its_id() -> Result<()> {
     let db = Playground::start()?;

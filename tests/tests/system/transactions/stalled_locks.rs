@@ -1,5 +1,5 @@
-//! The locks of an unfinished commit do not stall others. A change feed pushes live transactions and recovers abandoned
-//! ones, and a commit in a deadlock is aborted.
+//! The locks of an unfinished commit do not stall others. A change feed pushes live transactions and recovers
+//! abandoned ones, and a commit in a deadlock is aborted.
 
 use std::time::Duration;
 

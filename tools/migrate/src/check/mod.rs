@@ -137,7 +137,8 @@ impl Check {
     }
 }
 
-/// Keeps the source's events from running on the temporary server, and other local users from reading its password hashes.
+/// Keeps the source's events from running on the temporary server, and other local users from reading its
+/// password hashes.
 async fn secure(address: SocketAddr) -> Result<RemoteServer> {
     let options = OptsBuilder::default()
         .ip_or_hostname(address.ip().to_string())

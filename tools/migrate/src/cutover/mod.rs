@@ -4,10 +4,10 @@
 //! Invariants:
 //!
 //! 1. At most one side is writable. A side is opened only after the other has been observed to be closed.
-//! 2. No acknowledged write is lost. The new side is opened only if it equals the old one as of the fence, and the old
-//!    one's binary log has no later write.
-//! 3. No transaction returns to its origin. One direction is stopped before the other starts, and that starts after
-//!    everything which the first has applied.
+//! 2. No acknowledged write is lost. The new side is opened only if it equals the old one as of the fence,
+//!    and the old one's binary log has no later write.
+//! 3. No transaction returns to its origin. One direction is stopped before the other starts, and that starts
+//!    after everything which the first has applied.
 //!
 //! | [`Phase`] at a kill | The next run | `--abort` |
 //! |---|---|---|

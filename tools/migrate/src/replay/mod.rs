@@ -1,7 +1,7 @@
 //! `rutile migrate replay`: runs the reads of a query log on both sides, and compares answers and latency.
 //!
-//! The log is not trusted. The source only receives text that `statement` has checked, on connections whose transactions
-//! are READ ONLY. See `docs/architecture/migration-commands.md`.
+//! The log is not trusted. The source only receives text that `statement` has checked, on connections whose
+//! transactions are READ ONLY. See `docs/architecture/migration-commands.md`.
 
 mod answer;
 mod compare;
@@ -221,7 +221,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Follows the harmless assignments of a SET. Each is sent as a statement of its own, with an explicit scope.
+    /// Follows the harmless assignments of a SET. Each is sent as a statement of its own, with an explicit
+    /// scope.
     async fn set(&mut self, request: &Request<'_>, session: &mut Session) -> Result<()> {
         let lexed = &request.lexed;
         let mut depth = 0;
@@ -343,8 +344,8 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// Returns the statement for the assignment in tokens `first..end` of a SET, if it is of a kind that is followed.
-/// `is_session` is the scope of assignments that name none.
+/// Returns the statement for the assignment in tokens `first..end` of a SET, if it is of a kind that is
+/// followed. `is_session` is the scope of assignments that name none.
 fn assignment(lexed: &Lexed, first: usize, end: usize, is_session: &mut bool) -> Option<Vec<u8>> {
     let is_local = |at: usize| matches!(lexed.word(at), "session" | "local");
     let name = match lexed.word(first) {

@@ -55,8 +55,8 @@ pub struct Verification {
     /// The position of the source's snapshot.
     pub position: BinlogPosition,
     report: Report,
-    /// The [`Source::identity`] and the file positions of the source's and the cluster's log from which on the snapshots
-    /// may lack changes. The cluster's log may be off.
+    /// The [`Source::identity`] and the file positions of the source's and the cluster's log from which on
+    /// the snapshots may lack changes. The cluster's log may be off.
     source_log: (String, BinlogPosition),
     copy_log: Option<(String, BinlogPosition)>,
 }
@@ -101,8 +101,9 @@ pub async fn compare_all(migration: &Migration, jobs: usize) -> Result<Verificat
     compare(migration, Extent::All, jobs).await
 }
 
-/// Compares all followed tables in snapshots that need not match, and needs no job. This is for a source that replicates
-/// from the cluster. The rows that it has not applied yet differ, so the result is only a basis for [`compare_changed`].
+/// Compares all followed tables in snapshots that need not match, and needs no job. This is for a source that
+/// replicates from the cluster. The rows that it has not applied yet differ, so the result is only a basis
+/// for [`compare_changed`].
 pub async fn compare_unpaired(migration: &Migration, jobs: usize) -> Result<Verification> {
     compare(migration, Extent::Unpaired, jobs).await
 }
@@ -206,7 +207,8 @@ async fn log_end(server: &Source, conn: &mut Conn) -> Result<BinlogPosition> {
     Ok(BinlogPosition::File(values[0].clone(), values[1].parse().unwrap_or_default()))
 }
 
-/// Returns the cluster as a server of a binary log, and the position of a connection's snapshot, unless the log is off.
+/// Returns the cluster as a server of a binary log, and the position of a connection's snapshot, unless the
+/// log is off.
 async fn cluster_log(control: &JobControl, conn: &mut Conn) -> Result<Option<(Source, BinlogPosition)>> {
     let settings: Option<(bool, String)> = conn.query_first("SELECT @@log_bin, @@server_uuid").await?;
     let Some((true, uuid)) = settings else { return Ok(None) };
@@ -221,7 +223,8 @@ async fn cluster_log(control: &JobControl, conn: &mut Conn) -> Result<Option<(So
     Ok(Some((cluster, end)))
 }
 
-/// Reads both logs, since each can lack what the other has: cascades, replicated changes, or writes to one side only.
+/// Reads both logs, since each can lack what the other has: cascades, replicated changes, or writes to one
+/// side only.
 async fn find_changes(
     since: &Verification,
     (source, end): (&Source, &BinlogPosition),

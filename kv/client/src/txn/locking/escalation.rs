@@ -56,7 +56,8 @@ impl HeldLocks {
         locks
     }
 
-    /// Records the range locks that an escalation has taken. It has already released the locks that they replace.
+    /// Records the range locks that an escalation has taken. It has already released the locks that they
+    /// replace.
     fn end_escalation(&mut self, merged: Vec<RangeSlot>) {
         self.escalations.merged.extend(merged);
         self.escalations.merged.sort_unstable();

@@ -1,17 +1,19 @@
 //! The protection of the last administrator.
 //!
-//! Hardening scripts remove every `root` account that is not local. In MySQL, that leaves `'root'@'localhost'`. Here it
-//! would leave no administrator, because the initial account is `'root'@'%'`.
+//! Hardening scripts remove every `root` account that is not local. In MySQL, that leaves
+//! `'root'@'localhost'`. Here it would leave no administrator, because the initial account is `'root'@'%'`.
 
 use rutile_auth::{Account, AccountSet, GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
 
 use super::AccountCommand;
 
-/// The privileges that some administrator must keep. An account that can only manage other accounts does not replace `root`.
+/// The privileges that some administrator must keep. An account that can only manage other accounts does not
+/// replace `root`.
 const ESSENTIAL_PRIVILEGES: [Global; 3] = [Global::CREATE_USER, Global::SUPER, Global::SYSTEM_USER];
 
-/// Returns whether an account can log in, create accounts and grant privileges, and has `privilege`. All its roles count.
+/// Returns whether an account can log in, create accounts and grant privileges, and has `privilege`. All its
+/// roles count.
 fn is_administrator_with(privilege: Global, account: &Account, accounts: &AccountSet) -> bool {
     if account.locked {
         return false;
@@ -23,8 +25,8 @@ fn is_administrator_with(privilege: Global, account: &Account, accounts: &Accoun
 }
 
 impl AccountCommand<'_> {
-    /// Checks that a change of the accounts does not remove the last administrator. The replication job is exempt, because
-    /// it must follow its source.
+    /// Checks that a change of the accounts does not remove the last administrator. The replication job is
+    /// exempt, because it must follow its source.
     pub(super) fn check_administrator_remains(&self, before: &AccountSet, after: &AccountSet) -> Result<()> {
         if self.frame.state.connection.is_applier() {
             return Ok(());

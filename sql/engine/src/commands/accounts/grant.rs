@@ -336,7 +336,8 @@ impl AccountCommand<'_> {
         Ok(())
     }
 
-    /// Returns the restrictions of the account and roles in `AS user WITH ROLE …`, which replace those of the grantor.
+    /// Returns the restrictions of the account and roles in `AS user WITH ROLE …`, which replace those of the
+    /// grantor.
     fn restrictions_as(
         &self,
         user: &ast::AccountRef,
@@ -439,8 +440,9 @@ impl AccountCommand<'_> {
     }
 }
 
-/// Checks that the current account may take global privileges from a holder. Wherever they are withheld from the current
-/// account, they must be withheld from the holder too, as they are after a GRANT by the current account.
+/// Checks that the current account may take global privileges from a holder. Wherever they are withheld from
+/// the current account, they must be withheld from the holder too, as they are after a GRANT by the current
+/// account.
 pub(super) fn check_restrictions(
     case: NameCase,
     access: &SecurityContext,

@@ -3,9 +3,10 @@
 //! The tables are computed from the accounts, so a DELETE runs in three steps:
 //!
 //! 1. A query with the same clauses finds the keys of the rows.
-//! 2. The keys become the equivalent DROP USER, REVOKE or SET DEFAULT ROLE statements, which are authorized as usual.
-//! 3. Their changes commit together, unless one of the accounts has changed since the query. The binary log gets the
-//!    equivalent statements.
+//! 2. The keys become the equivalent DROP USER, REVOKE or SET DEFAULT ROLE statements, which are authorized
+//!    as usual.
+//! 3. Their changes commit together, unless one of the accounts has changed since the query. The binary log
+//!    gets the equivalent statements.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,7 +62,8 @@ pub(crate) struct GrantDeletion<'a> {
     table: &'static GrantTable,
 }
 
-/// Returns the table of a FROM clause that a target of DELETE names, or the first one if there is no list of targets.
+/// Returns the table of a FROM clause that a target of DELETE names, or the first one if there is no list of
+/// targets.
 fn find_target<'a>(
     from: &'a TableRef,
     target: Option<&ObjectName>,
@@ -322,8 +324,8 @@ fn default_role_statement(
     Some(format!("SET DEFAULT ROLE {roles} TO {}", name.quoted()))
 }
 
-/// Returns the REVOKE that removes one row. It names the row's privileges, because ALL would need the others too, and would
-/// add partial revokes.
+/// Returns the REVOKE that removes one row. It names the row's privileges, because ALL would need the others
+/// too, and would add partial revokes.
 fn revoke_statement(table: &GrantTable, key: &RowKey, accounts: &AccountSet) -> Option<String> {
     let grants = &accounts.get(&key.account)?.grants;
     let on_table =

@@ -25,7 +25,8 @@ use crate::runner::Frame;
 /// The work of changing one account, which may hash a password, in the units of [`checkpoint`].
 const ACCOUNT_STEPS: usize = 10_000;
 
-/// The change of an authorized statement. It returns its warnings, and is applied again if the commit is retried.
+/// The change of an authorized statement. It returns its warnings, and is applied again if the commit is
+/// retried.
 type AccountChange<'a> = Box<dyn Fn(&mut AccountSet) -> Result<Vec<Error>> + Send + Sync + 'a>;
 
 /// An account management statement that is running.

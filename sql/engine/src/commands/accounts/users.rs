@@ -167,8 +167,8 @@ impl AccountCommand<'_> {
         generated_passwords_result(generated)
     }
 
-    /// Authorizes the clause RESOURCE GROUP. An unknown group is only a warning, because a dump or the binary log names
-    /// groups without creating them.
+    /// Authorizes the clause RESOURCE GROUP. An unknown group is only a warning, because a dump or the binary
+    /// log names groups without creating them.
     fn check_resource_group(&self, statement: &CreateUser) -> Result<()> {
         let Some(name) = &statement.resource_group else { return Ok(()) };
         self.frame.identity.security_context().check_global(&[Global::RESOURCE_GROUP_ADMIN])?;
@@ -265,8 +265,8 @@ impl AccountCommand<'_> {
         Ok(())
     }
 
-    /// Checks that a MySQL replica can store the names of new accounts, and that none would adopt a view or stored program
-    /// whose definer does not exist.
+    /// Checks that a MySQL replica can store the names of new accounts, and that none would adopt a view or
+    /// stored program whose definer does not exist.
     pub(super) fn check_new_accounts(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
         let schema = self.frame.instance().catalog.snapshot();
         let new: Vec<_> =

@@ -22,8 +22,8 @@ impl OrderColumn {
         Expr::Column(ColumnName::bare(&self.name))
     }
 
-    /// Returns the condition for the values that a scan reaches after `value`, which is `None` for NULL. NULL is the
-    /// smallest value.
+    /// Returns the condition for the values that a scan reaches after `value`, which is `None` for NULL. NULL
+    /// is the smallest value.
     fn follows(&self, value: Option<Expr>, backwards: bool) -> Option<Expr> {
         match (value, self.desc != backwards) {
             (None, false) => Some(self.null_test(true)),

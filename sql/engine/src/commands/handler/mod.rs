@@ -1,7 +1,8 @@
 //! HANDLER: cursors over the indexes of a table (MySQL manual, "HANDLER Statement").
 //!
-//! A handler holds only a table name, a position and a metadata lock, which it gives up at the session's next statement
-//! if another session waits for it. Each read is a SELECT that the statement runner plans, authorizes and executes.
+//! A handler holds only a table name, a position and a metadata lock, which it gives up at the session's next
+//! statement if another session waits for it. Each read is a SELECT that the statement runner plans,
+//! authorizes and executes.
 
 mod cursor;
 
@@ -33,7 +34,8 @@ use crate::transaction::OpenTransaction;
 /// Memory charged for a handler besides its name, mostly for the key in its cursor.
 const HANDLER_BYTES: usize = 4 << 10;
 
-/// The open handlers of a session, by lower-case name. As in MySQL, `lower_case_table_names` does not apply to it.
+/// The open handlers of a session, by lower-case name. As in MySQL, `lower_case_table_names` does not apply
+/// to it.
 #[derive(Default)]
 pub struct OpenHandlers(HashMap<String, OpenHandler>);
 
@@ -52,8 +54,8 @@ impl OpenHandlers {
         self.0.is_empty()
     }
 
-    /// Releases the metadata locks that other sessions wait for. Their handlers start over at their next read. As in
-    /// MySQL, a statement that opens no tables leaves them alone.
+    /// Releases the metadata locks that other sessions wait for. Their handlers start over at their next
+    /// read. As in MySQL, a statement that opens no tables leaves them alone.
     pub fn yield_locks(&mut self, statement: &Statement) {
         use Statement as S;
         if self.0.is_empty() {
@@ -151,8 +153,8 @@ impl OpenHandlers {
         self.0.retain(|_, handler| !redefined.iter().any(|name| is_on(handler, name)));
     }
 
-    /// Rewinds the handlers of the tables that the session has locked exclusively, such as the parents of a table that it
-    /// renames, and releases their own locks.
+    /// Rewinds the handlers of the tables that the session has locked exclusively, such as the parents of a
+    /// table that it renames, and releases their own locks.
     pub fn flush_exclusively_locked(&mut self, case: NameCase, locks: &LockOwner) {
         for handler in self.0.values_mut() {
             if locks.holds(&LockRequest::table(case, &handler.database, &handler.table, LockMode::Exclusive))
@@ -225,7 +227,8 @@ pub(crate) async fn table_handler(
 
 /// Takes the metadata lock of a handler if it has given it up, and returns the lock for one read.
 ///
-/// The read may wait for a session that then asks for an exclusive lock. As in MySQL, the handler releases its lock and retries.
+/// The read may wait for a session that then asks for an exclusive lock. As in MySQL, the handler releases
+/// its lock and retries.
 async fn lock_for_read(
     caller: &mut Caller<'_>,
     name: &str,

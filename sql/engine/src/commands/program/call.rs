@@ -1,4 +1,5 @@
-//! CALL, and the runs of events. Their statements run in the session's transaction, so each commits and retries on its own.
+//! CALL, and the runs of events. Their statements run in the session's transaction, so each commits and
+//! retries on its own.
 
 use std::sync::Arc;
 

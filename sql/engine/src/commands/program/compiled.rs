@@ -68,7 +68,8 @@ pub(super) struct BoundScalar {
     pub settings: Arc<SessionSettings>,
     /// `None` if the expression needs a plan.
     pub expr: Option<Expr>,
-    /// Whether the expression reads only its operands, so that any context with these settings can evaluate it.
+    /// Whether the expression reads only its operands, so that any context with these settings can evaluate
+    /// it.
     pub is_immutable: bool,
     /// The memory of the expression, if the program keeps it.
     pub reservation: Option<Reservation>,
@@ -106,7 +107,8 @@ impl Compiled {
             types.push(ty.with_not_null(false));
         }
         let fragments = program.fragments.iter().map(|fragment| CompiledFragment {
-            // Each assignment is a fragment of its own. It needs its keyword to be redacted and logged as a statement.
+            // Each assignment is a fragment of its own. It needs its keyword to be redacted and logged as a
+            // statement.
             text: match *fragment.statement {
                 Statement::Set(_) => format!("SET {}", fragment.text).into(),
                 _ => fragment.text.clone().into(),
@@ -138,7 +140,8 @@ impl Compiled {
 /// The programs that a session has run.
 #[derive(Default)]
 pub(crate) struct ProgramCache {
-    /// By the address of the definition, which each entry keeps alive. A changed definition has another address.
+    /// By the address of the definition, which each entry keeps alive. A changed definition has another
+    /// address.
     programs: Mutex<AHashMap<usize, Arc<Compiled>>>,
     /// Is charged for the cached and the running programs, with their plans.
     memory: OnceLock<Arc<MemoryTracker>>,

@@ -1,4 +1,5 @@
-//! The diagnostics area and its stack: SIGNAL, RESIGNAL and GET DIAGNOSTICS. Source: MySQL manual, "Condition Handling".
+//! The diagnostics area and its stack: SIGNAL, RESIGNAL and GET DIAGNOSTICS. Source: MySQL manual, "Condition
+//! Handling".
 
 use rutile_error::{Error, Result, Warning, WarningLevel};
 use rutile_executor::context::StatementContext;

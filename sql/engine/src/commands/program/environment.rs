@@ -1,5 +1,5 @@
-//! The environment of a running program: its definer's privileges, its database, and the `sql_mode` and character
-//! set with which it was created.
+//! The environment of a running program: its definer's privileges, its database, and the `sql_mode` and
+//! character set with which it was created.
 
 use std::sync::Arc;
 
@@ -78,8 +78,8 @@ pub(super) struct ProgramFrame {
 }
 
 impl ProgramFrame {
-    /// Creates the frame of a program that `caller` runs, and applies its settings. `invoker` is the definer of the view
-    /// that calls it, if any.
+    /// Creates the frame of a program that `caller` runs, and applies its settings. `invoker` is the definer
+    /// of the view that calls it, if any.
     ///
     /// # Errors
     ///
@@ -120,8 +120,8 @@ impl ProgramFrame {
         Ok(ProgramFrame { frame, has_own_identity, has_own_database, _restore })
     }
 
-    /// Passes on to the caller what the program's statements have changed. As in MySQL, that includes the roles and the default
-    /// database if the program had those of its caller.
+    /// Passes on to the caller what the program's statements have changed. As in MySQL, that includes the
+    /// roles and the default database if the program had those of its caller.
     pub fn pop(self, caller: &mut Frame) {
         let frame = self.frame;
         caller.found_rows = frame.found_rows;
@@ -153,8 +153,8 @@ fn check_recursion(frame: &Frame, compiled: &Compiled) -> Result<()> {
     if depth > limit { Err(Error::RecursionLimit { limit, name: definition.name.clone() }) } else { Ok(()) }
 }
 
-/// Checks that a trigger's definer may update a column of NEW that it has assigned. An OUT argument is not known to
-/// be assigned in advance.
+/// Checks that a trigger's definer may update a column of NEW that it has assigned. An OUT argument is not
+/// known to be assigned in advance.
 pub(super) fn check_assigned_column(frame: &Frame, compiled: &Compiled, slot: usize) -> Result<()> {
     let variable = &compiled.program.variables[slot];
     match (&compiled.table, &variable.kind) {

@@ -89,7 +89,8 @@ impl<'a> Activation<'a> {
         self.compiled.definition.body_kind()
     }
 
-    /// Converts a value to the type of a variable and stores it. As in MySQL, a failure sets the variable to NULL.
+    /// Converts a value to the type of a variable and stores it. As in MySQL, a failure sets the variable to
+    /// NULL.
     ///
     /// # Errors
     ///
@@ -137,8 +138,8 @@ impl<'a> Activation<'a> {
         }
     }
 
-    /// Finds the handler for a condition raised in `scope`: the most specific one of the innermost block that has one.
-    /// Returns it with the end of that block.
+    /// Finds the handler for a condition raised in `scope`: the most specific one of the innermost block that
+    /// has one. Returns it with the end of that block.
     fn find_handler(&self, scope: usize, condition: &Condition) -> Option<(&'a Handler, usize)> {
         let class = &condition.state[..2];
         let rank = |value: &ConditionValue| match value {
@@ -390,8 +391,8 @@ fn bare_context(caller: &Caller<'_>, strict: bool) -> Arc<StatementContext> {
     caller.statement_context(&StatementRequest::default(), strict)
 }
 
-/// Evaluates the expression of a fragment, and passes its value and type to `consume`. An expression that needs
-/// no plan is evaluated directly on the variables.
+/// Evaluates the expression of a fragment, and passes its value and type to `consume`. An expression that
+/// needs no plan is evaluated directly on the variables.
 async fn with_value<T>(
     caller: &mut Caller<'_>,
     activation: &mut Activation<'_>,

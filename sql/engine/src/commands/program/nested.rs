@@ -1,5 +1,5 @@
-//! Stored functions and triggers. They share the variables, the temporary tables and the transaction of the statement that
-//! invokes them.
+//! Stored functions and triggers. They share the variables, the temporary tables and the transaction of the
+//! statement that invokes them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,8 +57,8 @@ impl ProgramHost for ProgramCache {
     }
 }
 
-/// Runs a function or trigger. Afterwards the invoking statement again ignores its own writes, and has its own
-/// `LAST_INSERT_ID()`.
+/// Runs a function or trigger. Afterwards the invoking statement again ignores its own writes, and has its
+/// own `LAST_INSERT_ID()`.
 async fn run_nested(
     caller: &mut Caller<'_>,
     activation: &mut Activation<'_>,

@@ -1,8 +1,9 @@
 //! Reads committed transactions from change feeds.
 //!
-//! Invariant: a reversal without obstacles has all rows that its transaction changed. The feed covers every key of the
-//! cluster, and reports a commit only once no lock can add to it. Versions disappear in two ways only: by garbage
-//! collection, which a snapshot holds back, and with a purged table, which is checked after the read.
+//! Invariant: a reversal without obstacles has all rows that its transaction changed. The feed covers every
+//! key of the cluster, and reports a commit only once no lock can add to it. Versions disappear in two ways
+//! only: by garbage collection, which a snapshot holds back, and with a purged table, which is checked after
+//! the read.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,8 +29,8 @@ use crate::instance::Instance;
 use crate::runner::Frame;
 use crate::runner::reversal::changed_definition;
 
-/// A list goes back in periods, so that a busy table's whole history is not read for its last transactions. These are
-/// the length of the first period, and the factor by which they grow.
+/// A list goes back in periods, so that a busy table's whole history is not read for its last transactions.
+/// These are the length of the first period, and the factor by which they grow.
 const FIRST_PERIOD_MS: u64 = 10_000;
 const PERIOD_GROWTH: u64 = 20;
 /// Approximate memory usage of a listed transaction, with its result row.
@@ -42,8 +43,8 @@ pub(super) struct Commit {
     pub counts: ChangeCounts,
 }
 
-/// Returns a snapshot at `ts`, or at the start of the retained history if that is later. All later versions are retained
-/// while it exists.
+/// Returns a snapshot at `ts`, or at the start of the retained history if that is later. All later versions
+/// are retained while it exists.
 pub(super) async fn hold(instance: &Instance, mut ts: Timestamp, now: Timestamp) -> Result<Snapshot> {
     let catalog = &instance.catalog;
     let retention = instance.history_retention();
@@ -105,8 +106,8 @@ pub(super) async fn recent(
     Ok(commits)
 }
 
-/// Like [`recent`], with one feed and oldest first. The feed follows the table's definition too, to leave out the rows
-/// that a bulk load, a copy or a restore wrote before the table showed them.
+/// Like [`recent`], with one feed and oldest first. The feed follows the table's definition too, to leave out
+/// the rows that a bulk load, a copy or a restore wrote before the table showed them.
 async fn last_in_period(
     instance: &Instance,
     (database, table): (&DatabaseInfo, &TableInfo),
@@ -145,8 +146,8 @@ async fn last_in_period(
     Ok(commits)
 }
 
-/// Returns the physical IDs whose rows a table shows, given its catalog record. There are none while the table has a name
-/// that `may_read` rejects.
+/// Returns the physical IDs whose rows a table shows, given its catalog record. There are none while the
+/// table has a name that `may_read` rejects.
 fn visible_ids(
     key: &[u8],
     record: Option<&[u8]>,
@@ -169,7 +170,8 @@ struct Writes {
     rows: ChangedRows,
     /// Whether the transaction was left out of the binary log.
     is_unlogged: bool,
-    /// Whether the transaction has changed anything but rows, such as definitions, accounts or the data of key-value clients.
+    /// Whether the transaction has changed anything but rows, such as definitions, accounts or the data of
+    /// key-value clients.
     has_other_keys: bool,
 }
 
@@ -187,7 +189,8 @@ async fn read_writes(
     let options = FeedOptions { only_start_ts: Some(start_ts), ..row_feed(until) };
     let ranges = match instance.client.regions(&KeyRange::default()).await {
         Ok(_) => vec![KeyRange::default()],
-        // No feed can cross a region boundary that a raw key has made. SQL transactions write only reserved keys.
+        // No feed can cross a region boundary that a raw key has made. SQL transactions write only reserved
+        // keys.
         Err(rutile_client::Error::Protocol(_)) => reserved::PREFIXES.map(KeyRange::prefix).to_vec(),
         Err(error) => return Err(error.into()),
     };
@@ -214,8 +217,8 @@ async fn read_writes(
 ///
 /// # Errors
 ///
-/// Returns `CannotUndo` if no such transaction has committed within the history retention, and error 1142 unless the
-/// account may read all of its tables.
+/// Returns `CannotUndo` if no such transaction has committed within the history retention, and error 1142
+/// unless the account may read all of its tables.
 pub(super) async fn find(
     frame: &Frame,
     id: u64,
@@ -328,7 +331,8 @@ async fn reaches(access: &SecurityContext, ts: Timestamp, instance: &Instance) -
     Ok(access.reaches_past(meta::latest_version(&instance.client.snapshot(ts)).await?))
 }
 
-/// Returns the timestamp in `since..=until` after which the account may read the past. It is found by bisection.
+/// Returns the timestamp in `since..=until` after which the account may read the past. It is found by
+/// bisection.
 pub(super) async fn horizon(
     access: &SecurityContext,
     since: Timestamp,

@@ -1,7 +1,7 @@
 //! SHOW TRANSACTIONS and FLASHBACK TRANSACTION. A transaction's ID is its start timestamp.
 //!
-//! Both read the old versions with a change feed (`feed`). The executor's [`Reversal`] writes or previews the previous
-//! rows. See "Undoing a transaction" in `docs/architecture/change-feed.md`.
+//! Both read the old versions with a change feed (`feed`). The executor's [`Reversal`] writes or previews the
+//! previous rows. See "Undoing a transaction" in `docs/architecture/change-feed.md`.
 
 mod feed;
 
@@ -50,7 +50,8 @@ pub(super) async fn execute(
         }
         Undo::Preview { id, limit } => {
             let (reversal, mut obstacles) = Box::pin(feed::find(caller.frame, id, &ctx)).await?;
-            // After these obstacles, the rows may hold values that the account has never been allowed to read.
+            // After these obstacles, the rows may hold values that the account has never been allowed to
+            // read.
             let is_known = obstacles.is_empty();
             if is_known {
                 obstacles = Box::pin(try_out(caller.frame, &reversal, request)).await?;
@@ -118,8 +119,8 @@ async fn list(
         .with_rows(commits.iter().map(row).collect()))
 }
 
-/// Writes a reversal in an optimistic transaction of its own, which is discarded, and returns the obstacles. Nothing is
-/// locked or sent to the stores, so it needs no write privileges.
+/// Writes a reversal in an optimistic transaction of its own, which is discarded, and returns the obstacles.
+/// Nothing is locked or sent to the stores, so it needs no write privileges.
 async fn try_out(frame: &Frame, reversal: &Reversal, request: &StatementRequest) -> Result<Vec<Obstacle>> {
     let options = TxnOptions {
         mode: TxnMode::Optimistic,

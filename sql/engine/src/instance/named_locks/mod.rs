@@ -1,10 +1,11 @@
 //! The cluster-wide locks behind `GET_LOCK()`.
 //!
-//! Each lock is a replicated record: a `queue` of sessions, the first of which is the holder. Queues are changed
-//! by short optimistic transactions, so a lock survives any store failure and no transaction stays open. An
-//! entry is valid as long as its server is [registered](rutile_cluster::liveness).
+//! Each lock is a replicated record: a `queue` of sessions, the first of which is the holder. Queues are
+//! changed by short optimistic transactions, so a lock survives any store failure and no transaction stays
+//! open. An entry is valid as long as its server is [registered](rutile_cluster::liveness).
 //!
-//! Removing the first entry hands the lock to the next one. A waiter on the same server is woken; others poll.
+//! Removing the first entry hands the lock to the next one. A waiter on the same server is woken; others
+//! poll.
 
 mod queue;
 
@@ -51,7 +52,8 @@ pub struct NamedLockManager {
 pub struct LockRequest<'a> {
     pub name: &'a str,
     pub connection: &'a Arc<ConnectionHandle>,
-    /// The name and [`NamedLock::ticket`] of each lock that the session holds. It is called only before a wait.
+    /// The name and [`NamedLock::ticket`] of each lock that the session holds. It is called only before a
+    /// wait.
     pub holds: &'a (dyn Fn() -> Vec<(String, u64)> + Sync),
     /// The end of the wait, or `None` to wait forever.
     pub deadline: Option<Instant>,
@@ -240,8 +242,8 @@ impl NamedLockManager {
         }
     }
 
-    /// Removes an entry and wakes the next waiters. It writes the queue even if the entry is missing, so that an
-    /// insertion whose result was undetermined cannot succeed later.
+    /// Removes an entry and wakes the next waiters. It writes the queue even if the entry is missing, so that
+    /// an insertion whose result was undetermined cannot succeed later.
     async fn dequeue(&self, name: &str, ticket: u64) -> Result<()> {
         let remove = |queue: &mut Vec<QueueEntry>| {
             queue.retain(|entry| entry.ticket != ticket);

@@ -52,10 +52,11 @@ pub(super) async fn remove_void(queue: &mut Vec<QueueEntry>, catalog: &Catalog) 
     Ok(queue.len() < len)
 }
 
-/// Returns whether `waiter`, which waits for the lock `name`, is the newest request in a wait cycle. Each cycle
-/// therefore has one victim. All queues are read from one snapshot, so the cycle is real.
+/// Returns whether `waiter`, which waits for the lock `name`, is the newest request in a wait cycle. Each
+/// cycle therefore has one victim. All queues are read from one snapshot, so the cycle is real.
 ///
-/// The search goes from the locks that a session holds to their waiters, until it reaches the holder of `name`.
+/// The search goes from the locks that a session holds to their waiters, until it reaches the holder of
+/// `name`.
 pub(super) async fn closes_cycle(snapshot: &Snapshot, name: &str, waiter: &QueueEntry) -> Result<bool> {
     let mut pending = waiter.holds.clone();
     let mut visited = HashSet::new();

@@ -1,16 +1,16 @@
 //! Generation of AUTO_INCREMENT values within one statement, following MySQL's
 //! `handler::update_auto_increment`.
 //!
-//! INSERT … VALUES allocates one interval for all its rows, so its values are consecutive whatever other sessions
-//! do. Drivers compute them from the first one. A statement with an unknown number of rows allocates intervals of
-//! 1, 2, 4, … values.
+//! INSERT … VALUES allocates one interval for all its rows, so its values are consecutive whatever other
+//! sessions do. Drivers compute them from the first one. A statement with an unknown number of rows allocates
+//! intervals of 1, 2, 4, … values.
 //!
 //! A row that is not inserted, because it is a duplicate, passes its value on to the next row.
 //!
 //! `SET insert_id` replaces the allocation: the next statement that generates values counts from there.
 //!
-//! For an AUTO_RANDOM column, all of this concerns the counter's part of the values. The statement puts one shard
-//! above it, so its values are consecutive too.
+//! For an AUTO_RANDOM column, all of this concerns the counter's part of the values. The statement puts one
+//! shard above it, so its values are consecutive too.
 
 use std::collections::BTreeSet;
 
@@ -57,8 +57,8 @@ pub(super) struct IdGenerator<'a> {
 }
 
 impl<'a> IdGenerator<'a> {
-    /// Creates the generator of a statement that inserts `rows` rows, or an unknown number if that is 0. Returns
-    /// `None` if the table has no AUTO_INCREMENT column.
+    /// Creates the generator of a statement that inserts `rows` rows, or an unknown number if that is 0.
+    /// Returns `None` if the table has no AUTO_INCREMENT column.
     pub fn new(table: &'a TableInfo, rows: usize, ctx: &'a StatementContext) -> Option<Self> {
         let (offset, column) = table.auto_column()?;
         let (increment, series_offset) = ctx.settings.auto_increment;
@@ -81,13 +81,13 @@ impl<'a> IdGenerator<'a> {
         })
     }
 
-    /// Generates the row's value if it is NULL or 0, and returns the counter's value. Returns `None` for an explicit
-    /// value.
+    /// Generates the row's value if it is NULL or 0, and returns the counter's value. Returns `None` for an
+    /// explicit value.
     ///
     /// # Errors
     ///
-    /// Fails with `AutoIncrementFailed` if the values are exhausted, with `InvalidAutoRandom` for a forbidden explicit
-    /// value, or on a storage error.
+    /// Fails with `AutoIncrementFailed` if the values are exhausted, with `InvalidAutoRandom` for a forbidden
+    /// explicit value, or on a storage error.
     pub async fn assign(&mut self, row: &mut [Datum]) -> Result<Option<u64>> {
         let is_explicit = auto_id::to_number(&row[self.offset]).is_some_and(|id| id != 0 || self.keeps_zero);
         let mut generated = None;
@@ -164,8 +164,8 @@ impl<'a> IdGenerator<'a> {
         self.column.auto_random.zip(self.shard).map_or(id, |(layout, shard)| layout.value(shard, id))
     }
 
-    /// Caps a value at its type's maximum. The maximum is returned again, which is a duplicate in a unique key.
-    /// It is an error if the same statement needs it twice or the table's counter was set above it.
+    /// Caps a value at its type's maximum. The maximum is returned again, which is a duplicate in a unique
+    /// key. It is an error if the same statement needs it twice or the table's counter was set above it.
     fn capped(&mut self, id: u64) -> Result<u64> {
         let type_max = auto_id::counter_max(self.column);
         if id > type_max && (self.reached_type_max || self.table.auto_increment > type_max) {
@@ -204,7 +204,8 @@ impl<'a> IdGenerator<'a> {
         Ok(Some(released))
     }
 
-    /// Returns whether rows with explicit values may move the counter further than generating their values would.
+    /// Returns whether rows with explicit values may move the counter further than generating their values
+    /// would.
     pub fn would_skip_values<'r>(&self, rows: impl Iterator<Item = &'r [Datum]>) -> bool {
         let ids = rows.map(|row| auto_id::to_counter(&row[self.offset], self.column));
         let (count, largest) = ids.fold((0, 0), |(count, largest), id| (count + 1, id.max(largest)));

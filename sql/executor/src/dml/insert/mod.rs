@@ -105,7 +105,8 @@ pub(crate) struct Inserter<'a> {
     /// The values that expressions see for columns that are not assigned yet; empty if no expression reads a
     /// column.
     unassigned: Row,
-    /// The columns of the current row that have neither a value nor a default, but that a trigger may still assign.
+    /// The columns of the current row that have neither a value nor a default, but that a trigger may still
+    /// assign.
     without_default: Vec<usize>,
     pub counts: InsertCounts,
     row_number: usize,
@@ -194,8 +195,9 @@ impl<'a> Inserter<'a> {
             .set_info(format!("Records: {records}  Duplicates: {duplicates}  Warnings: {warnings}"));
     }
 
-    /// Returns the insert ID of the OK packet: the first generated value that was inserted, or else the argument
-    /// of `LAST_INSERT_ID(expr)`, or else the value of the last row, provided that any row was written.
+    /// Returns the insert ID of the OK packet: the first generated value that was inserted, or else the
+    /// argument of `LAST_INSERT_ID(expr)`, or else the value of the last row, provided that any row was
+    /// written.
     fn insert_id(&self) -> u64 {
         let has_written = self.counts.inserted + self.counts.updated > 0;
         match self.ctx.effects.generated_id() {
@@ -344,7 +346,8 @@ impl<'a> Inserter<'a> {
         Ok(row)
     }
 
-    /// Returns a column's default for a new row. A missing default is not an error while a trigger may assign the column.
+    /// Returns a column's default for a new row. A missing default is not an error while a trigger may assign
+    /// the column.
     fn initial_value(&mut self, offset: usize) -> Result<Datum> {
         let column = &self.table().columns[offset];
         let awaits_trigger = triggers::exist_before(self.table(), TriggerEvent::Insert)
@@ -545,7 +548,8 @@ impl<'a> Inserter<'a> {
                 }
             }
         }
-        // The counter is raised before the commit, and a row that is rejected then must not have exhausted it.
+        // The counter is raised before the commit, and a row that is rejected then must not have exhausted
+        // it.
         if let Some(ids) = &self.ids
             && ids.would_skip_values(
                 new_rows.iter().filter(|new| new.generated.is_none()).map(|new| &new.row[..]),
@@ -677,8 +681,9 @@ impl<'a> Inserter<'a> {
         self.ctx.effects.add_affected(rows);
     }
 
-    /// Returns whether ON DUPLICATE KEY UPDATE fails in any mode if it assigns NULL to this column, and the column is NOT
-    /// NULL. As in MySQL, only a VALUES list of several rows and IGNORE store the implicit default instead.
+    /// Returns whether ON DUPLICATE KEY UPDATE fails in any mode if it assigns NULL to this column, and the
+    /// column is NOT NULL. As in MySQL, only a VALUES list of several rows and IGNORE store the implicit
+    /// default instead.
     fn refuses_null_in_update(&self, column: &ColumnInfo) -> bool {
         let has_several_rows = matches!(&self.plan.source, InsertSource::Values(rows) if rows.len() > 1);
         let may_be_replaced =
@@ -799,8 +804,8 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
             inserter.add_affected(1);
         }
         if is_in_place && conflict.handle != new.handle {
-            // Another transaction may have inserted the primary key during a wait. MySQL's update then fails, but
-            // only under READ COMMITTED, because otherwise a gap lock keeps that insert out.
+            // Another transaction may have inserted the primary key during a wait. MySQL's update then fails,
+            // but only under READ COMMITTED, because otherwise a gap lock keeps that insert out.
             let duplicate = inserter.writer.lock_new_handle(&new.row, &new.handle).await?;
             if let Some(duplicate) = duplicate.filter(|_| !inserter.ctx.txn.locks_gaps()) {
                 return Err(duplicate);

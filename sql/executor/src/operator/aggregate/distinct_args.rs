@@ -1,8 +1,8 @@
 //! COUNT, SUM and AVG with DISTINCT.
 //!
-//! An argument that its group has had before is replaced by NULL, which these functions ignore. The rows are then aggregated
-//! as without DISTINCT. None is dropped or moved, so other aggregates are not affected. The operator `MarkDistinct` of
-//! Trino works in the same way.
+//! An argument that its group has had before is replaced by NULL, which these functions ignore. The rows are
+//! then aggregated as without DISTINCT. None is dropped or moved, so other aggregates are not affected. The
+//! operator `MarkDistinct` of Trino works in the same way.
 
 use arrow::compute::{not, nullif, partition};
 use arrow::record_batch::RecordBatch;
@@ -15,8 +15,8 @@ use rutile_types::array;
 use crate::operator::row_set::RowSet;
 use crate::operator::{ExecContext, RowStream};
 
-/// Replaces the repeated arguments in `rows`, which have the columns of `input`. `is_streaming` says that the rows of a
-/// group are adjacent.
+/// Replaces the repeated arguments in `rows`, which have the columns of `input`. `is_streaming` says that the
+/// rows of a group are adjacent.
 pub(super) fn open(
     rows: RowStream,
     input: &ComputedInput,
@@ -70,7 +70,8 @@ impl Deduplicator {
     }
 }
 
-/// Returns the last run of rows that are equal in the first `key_count` columns, unless that is the whole batch.
+/// Returns the last run of rows that are equal in the first `key_count` columns, unless that is the whole
+/// batch.
 fn last_of_several_groups(batch: &RecordBatch, key_count: usize) -> Result<Option<RecordBatch>> {
     if key_count == 0 {
         return Ok(None);

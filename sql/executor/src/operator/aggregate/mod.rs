@@ -118,14 +118,14 @@ fn run(
     Ok(if stage == AggregatePhase::Partial { groups } else { in_plan_order(groups, order, schema) })
 }
 
-/// Returns whether a node is a DISTINCT whose rows [`SeenRows`] can compare. It would tell positive from negative
-/// zero.
+/// Returns whether a node is a DISTINCT whose rows [`SeenRows`] can compare. It would tell positive from
+/// negative zero.
 fn is_bytewise_distinct(node: &AggregateNode) -> bool {
     node.calls.is_empty() && node.group.iter().all(|expr| expr.field_type().family() != Family::Double)
 }
 
-/// Returns the context for the input of a hash aggregation below a LIMIT. A demand remains only for a DISTINCT that
-/// is expected to stop early.
+/// Returns the context for the input of a hash aggregation below a LIMIT. A demand remains only for a
+/// DISTINCT that is expected to stop early.
 fn input_context(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -> ExecContext {
     let may_stop =
         is_bytewise_distinct(node) && node.stage != AggregatePhase::Partial && ctx.demand.is_none();

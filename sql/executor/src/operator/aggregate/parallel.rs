@@ -1,5 +1,5 @@
-//! Aggregation with [parallel jobs](crate::operator::parallel). The groups themselves stay in one operator, which can spill,
-//! and which sees them in the same order as without jobs.
+//! Aggregation with [parallel jobs](crate::operator::parallel). The groups themselves stay in one operator,
+//! which can spill, and which sees them in the same order as without jobs.
 //!
 //! | Input | Jobs | The statement's task |
 //! |---|---|---|
@@ -115,7 +115,8 @@ fn partial(grouping: Grouping, rows: RowStream) -> Result<RowStream> {
     }
 }
 
-/// Returns whether partial aggregation makes a sample much shorter. Its warnings and errors are left for the real pass.
+/// Returns whether partial aggregation makes a sample much shorter. Its warnings and errors are left for the
+/// real pass.
 fn has_few_groups(grouping: &Grouping, sample: Vec<RecordBatch>, ctx: &ExecContext) -> bool {
     if !grouping.has_keys() {
         return true;

@@ -1,6 +1,7 @@
 //! The index of a hash join's table: an array of buckets, each of which starts a chain of rows.
 //!
-//! A chain is in the order of the table. It holds all rows with a given key, and may also hold rows with other keys.
+//! A chain is in the order of the table. It holds all rows with a given key, and may also hold rows with
+//! other keys.
 
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::buffer::NullBuffer;
@@ -25,8 +26,8 @@ const NO_BUCKET: u64 = u64::MAX;
 enum Addressing {
     /// All rows are in one bucket.
     OneBucket,
-    /// The key is an integer from a narrow range, such as a primary key, and each value has its own bucket. If the
-    /// table has the keys 100 to 199, then `key_min` is 100, and the key 107 is in bucket 7.
+    /// The key is an integer from a narrow range, such as a primary key, and each value has its own bucket.
+    /// If the table has the keys 100 to 199, then `key_min` is 100, and the key 107 is in bucket 7.
     Direct { key_min: i64 },
     /// The bucket is the low bits of the key's hash. The number of buckets is a power of two.
     Hashed,
@@ -62,8 +63,8 @@ impl HashIndex {
         !matches!(self.addressing, Addressing::Direct { .. })
     }
 
-    /// Returns the first row of the chain for each of `row_count` keys, or [`END`]. Looking all keys up in one loop
-    /// lets the processor overlap the cache misses.
+    /// Returns the first row of the chain for each of `row_count` keys, or [`END`]. Looking all keys up in
+    /// one loop lets the processor overlap the cache misses.
     pub(super) fn first_rows(&self, keys: &[ArrayRef], row_count: usize) -> Result<Vec<u32>> {
         let head = |bucket: &u64| self.heads.get(*bucket as usize).copied().unwrap_or(END);
         Ok(self.buckets(keys, row_count)?.iter().map(head).collect())
@@ -124,8 +125,8 @@ fn choose_addressing(keys: &[ArrayRef], row_count: usize, null_equal: bool) -> (
     (Addressing::Hashed, (2 * row_count).next_power_of_two())
 }
 
-/// Returns the values of a key that consists of one integer. Unsigned values are reinterpreted as signed values,
-/// which preserves equality because both sides of a join have the same type.
+/// Returns the values of a key that consists of one integer. Unsigned values are reinterpreted as signed
+/// values, which preserves equality because both sides of a join have the same type.
 fn integer_key(keys: &[ArrayRef]) -> Option<&[i64]> {
     let [key] = keys else { return None };
     match key.data_type() {

@@ -1,5 +1,5 @@
-//! Index nested-loop join: looks up the keys of a batch of outer rows together, then matches the fetched rows with
-//! that batch. The output has the order of the outer rows.
+//! Index nested-loop join: looks up the keys of a batch of outer rows together, then matches the fetched rows
+//! with that batch. The output has the order of the outer rows.
 
 use std::sync::Arc;
 
@@ -129,8 +129,8 @@ fn can_run_in_jobs(inner: &PhysicalPlan) -> bool {
     can_run && inner.schema.declared_row_bytes().is_some() && inner.inputs().into_iter().all(can_run_in_jobs)
 }
 
-/// Returns a copy of a locking outer side whose scan rejects NULL keys, if that releases their rows. MySQL adds this
-/// condition to the outer table of an inner join.
+/// Returns a copy of a locking outer side whose scan rejects NULL keys, if that releases their rows. MySQL
+/// adds this condition to the outer table of an inner join.
 fn without_null_keys(node: &IndexJoin, ctx: &ExecContext) -> Result<Option<PhysicalPlan>> {
     // A profile knows the nodes by their addresses.
     if node.kind != JoinKind::Inner || ctx.statement.txn.locks_gaps() || ctx.profile.is_some() {
@@ -143,7 +143,8 @@ fn without_null_keys(node: &IndexJoin, ctx: &ExecContext) -> Result<Option<Physi
     Ok(outer)
 }
 
-/// Adds `column IS NOT NULL` to the scan that provides a column of `plan`, if only columns are selected in between.
+/// Adds `column IS NOT NULL` to the scan that provides a column of `plan`, if only columns are selected in
+/// between.
 fn reject_null(plan: &mut PhysicalPlan, column: &Expr, ctx: &ExecContext) -> Result<()> {
     let Expr::Column { index, .. } = column else { return Ok(()) };
     let filter = match &mut plan.node {

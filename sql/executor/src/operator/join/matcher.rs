@@ -1,9 +1,9 @@
-//! The hash join and the nested loop join, which is a hash join without keys. Each output batch is sized by the
-//! width of its rows.
+//! The hash join and the nested loop join, which is a hash join without keys. Each output batch is sized by
+//! the width of its rows.
 //!
-//! One side is held in memory as a [`Table`], and batches of the other side probe it. The result has the order of
-//! a nested loop: the probe rows in their order, each with its matches in the order of the table. If the
-//! table's side is preserved, the rows that depend on all probe rows come last.
+//! One side is held in memory as a [`Table`], and batches of the other side probe it. The result has the
+//! order of a nested loop: the probe rows in their order, each with its matches in the order of the table. If
+//! the table's side is preserved, the rows that depend on all probe rows come last.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -150,7 +150,8 @@ impl Matcher {
         self.table(batches)
     }
 
-    /// Returns whether the table is empty, and the join therefore has no output, whatever the probe side holds.
+    /// Returns whether the table is empty, and the join therefore has no output, whatever the probe side
+    /// holds.
     pub(super) fn has_no_output(&self, table: &Table) -> bool {
         table.rows.num_rows() == 0 && matches!(self.kind, JoinKind::Inner | JoinKind::Semi)
     }
@@ -171,8 +172,8 @@ impl Matcher {
         rows.map(move |batch| matcher.probe(&table, batch?).map(futures::stream::iter)).try_flatten().boxed()
     }
 
-    /// Returns the output for a preserved table, such as its unmatched rows. The stream must be polled only after
-    /// the whole probe side has been joined.
+    /// Returns the output for a preserved table, such as its unmatched rows. The stream must be polled only
+    /// after the whole probe side has been joined.
     pub(super) fn rows_after_last_probe(self: &Arc<Self>, table: &Arc<Table>) -> RowStream {
         let Some(kind) = self.table_kind else { return futures::stream::empty().boxed() };
         let matcher = Arc::clone(self);
@@ -235,7 +236,8 @@ impl Matcher {
     }
 }
 
-/// Returns what a left, semi, anti or mark join outputs after the last probe for some `rows` of its preserved side.
+/// Returns what a left, semi, anti or mark join outputs after the last probe for some `rows` of its preserved
+/// side.
 fn preserved_output(
     rows: &RecordBatch,
     matched: BooleanArray,
@@ -291,7 +293,8 @@ pub(super) struct Probe {
     matcher: Arc<Matcher>,
     table: Arc<Table>,
     rows: RecordBatch,
-    /// For each key, compares a probe row with a table row. Empty if every candidate has the key of its probe row.
+    /// For each key, compares a probe row with a table row. Empty if every candidate has the key of its probe
+    /// row.
     comparators: Vec<DynComparator>,
     /// For each probe row, the table row at which its search begins.
     first_candidates: Vec<u32>,

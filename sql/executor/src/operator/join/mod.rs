@@ -112,11 +112,11 @@ fn replay(batches: Vec<RecordBatch>) -> RowStream {
 }
 
 /// Joins a build and a probe stream in the order of a nested loop if both are small. Otherwise it calls
-/// `join_large`, which keeps only the build side in memory, and can spill. `follows_probe` says that the matcher's
-/// probe side is the probe stream.
+/// `join_large`, which keeps only the build side in memory, and can spill. `follows_probe` says that the
+/// matcher's probe side is the probe stream.
 ///
-/// If few rows are needed, the probe stream may have any size, because it is not buffered. Buffering would read
-/// and lock rows that are not needed.
+/// If few rows are needed, the probe stream may have any size, because it is not buffered. Buffering would
+/// read and lock rows that are not needed.
 fn by_size(
     matcher: Arc<Matcher>,
     (build, probe): (RowStream, RowStream),

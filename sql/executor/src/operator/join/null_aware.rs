@@ -1,7 +1,7 @@
 //! The hash join for `NOT IN` with operands that can be NULL.
 //!
-//! A single NULL on the right side affects all rows, so the join cannot be partitioned as it is. The NULLs are
-//! therefore handled here, around a plain anti join that can spill and run in parallel.
+//! A single NULL on the right side affects all rows, so the join cannot be partitioned as it is. The NULLs
+//! are therefore handled here, around a plain anti join that can spill and run in parallel.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -77,8 +77,8 @@ async fn as_anti_join(
     Ok(rows.boxed())
 }
 
-/// Appends the key to the rows of one side and to the schema of its `plan`, so that the key is evaluated only once.
-/// Returns the rows, and the expression that reads the new column.
+/// Appends the key to the rows of one side and to the schema of its `plan`, so that the key is evaluated only
+/// once. Returns the rows, and the expression that reads the new column.
 fn with_key_column(
     rows: RowStream,
     plan: &mut PhysicalPlan,

@@ -55,8 +55,8 @@ impl BatchPointGetState {
     }
 }
 
-/// Returns the distinct row keys, looking them up in the unique index if necessary, with the rows that came with
-/// their entries.
+/// Returns the distinct row keys, looking them up in the unique index if necessary, with the rows that came
+/// with their entries.
 async fn row_slots(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> Result<Vec<RowSlot>> {
     let mut slots = Vec::with_capacity(get.keys.len());
     let mut entries = Vec::new();

@@ -1,8 +1,8 @@
 //! Continues a descending scan with a selective filter as ascending coprocessor scans of growing key windows.
 //!
-//! RocksDB iterates backwards several times more slowly than forwards, and the column cache serves only ascending
-//! scans. The few rows that pass the filter in a window are buffered and reversed. If they turn out to be many, the
-//! rest is scanned backwards after all.
+//! RocksDB iterates backwards several times more slowly than forwards, and the column cache serves only
+//! ascending scans. The few rows that pass the filter in a window are buffered and reversed. If they turn out
+//! to be many, the rest is scanned backwards after all.
 
 use arrow::array::UInt32Array;
 use arrow::compute::take;
@@ -28,8 +28,8 @@ const WINDOW_ROWS_MAX: usize = 8192;
 /// Number of leading bytes that a position shares across the page from which it was derived.
 const SHARED_BYTES: usize = 5;
 
-/// Yields descending lower bounds of windows, by reading eight bytes of a key as a number. Any bound is correct,
-/// so keys that are not evenly spaced only cost time.
+/// Yields descending lower bounds of windows, by reading eight bytes of a key as a number. Any bound is
+/// correct, so keys that are not evenly spaced only cost time.
 pub(super) struct Windows {
     prefix: Vec<u8>,
     position: u64,

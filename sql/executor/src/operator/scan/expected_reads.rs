@@ -1,5 +1,6 @@
-//! Predicts whether a query's snapshot will be read more than once. If so, the client asks the leaders of all its tables
-//! for read indexes at the start, and followers can serve the later reads. A single read is left to the leader.
+//! Predicts whether a query's snapshot will be read more than once. If so, the client asks the leaders of all
+//! its tables for read indexes at the start, and followers can serve the later reads. A single read is left
+//! to the leader.
 
 use rutile_client::ExpectedReads;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};

@@ -63,8 +63,8 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
         leaf = below;
     }
     if let Some(clause) = ctx.statement.txn.effective_lock(table_access(leaf)?.lock) {
-        // Rows behind index entries need locks of their own. A chain that streams its rows starts locally, and
-        // its reader turns to the coprocessor if the scan is long.
+        // Rows behind index entries need locks of their own. A chain that streams its rows starts locally,
+        // and its reader turns to the coprocessor if the scan is long.
         let locks_rows_too = clause.exclusive && matches!(leaf.node, PhysicalNode::IndexReader(_));
         if locks_rows_too || ctx.is_limited() || !reads_whole_scan(&gather.input) {
             return Ok(true);
@@ -126,8 +126,8 @@ fn reads_whole_scan(plan: &PhysicalPlan) -> bool {
         || plan.inputs().into_iter().any(reads_whole_scan)
 }
 
-/// Estimates the number of rows that a chain scans to produce `needed` rows. It is infinite if the chain does not
-/// stop early.
+/// Estimates the number of rows that a chain scans to produce `needed` rows. It is infinite if the chain does
+/// not stop early.
 fn rows_scanned(plan: &PhysicalPlan, needed: f64, ctx: &ExecContext) -> Result<f64> {
     let within = |clause: Option<&LimitClause>| match clause {
         Some(clause) => Ok(needed.min(limit::bounds(clause, &ctx.eval)?.fetch() as f64)),
@@ -169,7 +169,8 @@ pub(super) fn can_filter(predicates: &[Expr], ctx: &ExecContext) -> bool {
         && stores_support(predicates, ctx)
 }
 
-/// Returns whether the stores can evaluate these expressions. They know only the predefined spatial reference systems.
+/// Returns whether the stores can evaluate these expressions. They know only the predefined spatial reference
+/// systems.
 pub(crate) fn stores_support<'e>(
     exprs: impl IntoIterator<Item = &'e rutile_expr::Expr>,
     ctx: &ExecContext,
@@ -219,8 +220,8 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
             Some(clause) => txn.lock_ranges(access.table.id, &ranges, clause).await?,
         };
         let Some(view) = view.filter(|view| !view.has_local_data(&ranges)) else {
-            // The ranges cannot be locked at once, or hold uncommitted or session-private data that the stores
-            // do not have, so run locally.
+            // The ranges cannot be locked at once, or hold uncommitted or session-private data that the
+            // stores do not have, so run locally.
             if let (Some(profile), Some(originals)) = (&ctx.profile, &originals) {
                 profile.add_copy(originals, &input);
             }

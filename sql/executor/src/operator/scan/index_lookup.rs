@@ -1,8 +1,8 @@
 //! Index lookup: scans an index for handles, then reads their rows.
 //!
-//! The store that scans the entries sends the rows that it holds along with them, and the others are fetched with
-//! batch gets. Very many rows are read with a coprocessor request, which returns only the needed columns of the
-//! rows that pass the filter.
+//! The store that scans the entries sends the rows that it holds along with them, and the others are fetched
+//! with batch gets. Very many rows are read with a coprocessor request, which returns only the needed columns
+//! of the rows that pass the filter.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -39,7 +39,8 @@ use crate::operator::{ExecContext, RowStream, limit};
 const FETCH_BATCH_KEYS_MIN: usize = 8192;
 /// Minimum number of rows for a coprocessor request instead of batch gets.
 const COPROCESSOR_ROWS_MIN: usize = 256;
-/// Number of rows above which the coprocessor reads them, if it can, rather than the store sending them whole.
+/// Number of rows above which the coprocessor reads them, if it can, rather than the store sending them
+/// whole.
 const WHOLE_ROWS_MAX: usize = 20_000;
 
 pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {

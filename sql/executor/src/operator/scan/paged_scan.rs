@@ -63,8 +63,8 @@ impl PagedScan {
         PagedScan { sources, keep_order, settings, offset: None }
     }
 
-    /// Sizes the pages by the reader's own `bounds` and by the rows that are wanted from it. `is_filtered` says
-    /// that not every pair becomes a row.
+    /// Sizes the pages by the reader's own `bounds` and by the rows that are wanted from it. `is_filtered`
+    /// says that not every pair becomes a row.
     pub(super) fn for_demand(mut self, bounds: Option<Bounds>, is_filtered: bool, ctx: &ExecContext) -> Self {
         let limit = bounds.map(Bounds::fetch).filter(|fetch| *fetch != usize::MAX);
         let pairs_per_row = if is_filtered { PAIRS_PER_FILTERED_ROW } else { 1 };
@@ -77,7 +77,8 @@ impl PagedScan {
         self
     }
 
-    /// Asks for the rows of the scanned index entries from now on, or no longer. See [`PagedScan::take_rows`].
+    /// Asks for the rows of the scanned index entries from now on, or no longer. See
+    /// [`PagedScan::take_rows`].
     pub(super) fn set_row_lookup(&mut self, lookup: Option<RowLookup>) {
         if self.is_merged() {
             return;

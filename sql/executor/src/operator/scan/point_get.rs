@@ -108,8 +108,8 @@ pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -
     output(get, &key, &handle, &value, &ctx.eval)
 }
 
-/// Returns the key of the unique index entry for `values` if the stored row has other values, as it may after the
-/// lock on that entry was lost.
+/// Returns the key of the unique index entry for `values` if the stored row has other values, as it may after
+/// the lock on that entry was lost.
 fn stale_entry(
     table: &TableInfo,
     index: &IndexInfo,
@@ -162,7 +162,8 @@ fn output(
     Ok(Some(output))
 }
 
-/// The probable result of the point get of an UPDATE or DELETE. It serves only to predict the statement's locks.
+/// The probable result of the point get of an UPDATE or DELETE. It serves only to predict the statement's
+/// locks.
 pub(crate) struct Guess<'c> {
     txn: &'c Transaction,
     /// The keys that the get locks, in order, and their values.
@@ -187,8 +188,8 @@ impl<'c> Guess<'c> {
         Some((get, target))
     }
 
-    /// Returns `None` unless the row is [guessed](rutile_client::Locker::guess) to exist and to pass the filter. It leaves no
-    /// warnings.
+    /// Returns `None` unless the row is [guessed](rutile_client::Locker::guess) to exist and to pass the
+    /// filter. It leaves no warnings.
     pub(crate) fn new(get: &PointGet, ctx: &'c ExecContext) -> Option<Guess<'c>> {
         let warning_count = ctx.eval.warnings.count();
         let guess = Guess::evaluate(get, ctx);

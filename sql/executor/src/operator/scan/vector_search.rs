@@ -1,9 +1,10 @@
-//! Vector search: reads the rows that a vector index finds nearest to a query, among those that pass a filter.
+//! Vector search: reads the rows that a vector index finds nearest to a query, among those that pass a
+//! filter.
 //!
-//! The entries give bounds of each row's distance. Rows are fetched in the order of their lower bounds, until enough
-//! have passed the filter that are certainly nearer than the rest. The TopN above computes their exact distances.
-//! The more rows the filter rejects, the more partitions are read. If that becomes too costly, or finds too few rows,
-//! the exact plan runs instead.
+//! The entries give bounds of each row's distance. Rows are fetched in the order of their lower bounds, until
+//! enough have passed the filter that are certainly nearer than the rest. The TopN above computes their exact
+//! distances. The more rows the filter rejects, the more partitions are read. If that becomes too costly, or
+//! finds too few rows, the exact plan runs instead.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -28,11 +29,13 @@ use super::row_batch::{BatchDecoder, FEW_ROWS};
 use super::row_fetch::RowFetch;
 use crate::operator::{self, ExecContext, RowStream, limit};
 
-/// Minimum number of entries read for each fetched row. The far end of a short list of candidates is incomplete.
+/// Minimum number of entries read for each fetched row. The far end of a short list of candidates is
+/// incomplete.
 const ENTRIES_PER_ROW_MIN: usize = 32;
 /// Number of rows that a search may always fetch.
 const FETCHED_ROWS_MIN: usize = 2048;
-/// Cost of a fetched row and its entries, in scanned rows. It limits the part of a large table that is fetched.
+/// Cost of a fetched row and its entries, in scanned rows. It limits the part of a large table that is
+/// fetched.
 const FETCH_COST: usize = 32;
 /// Estimated memory of a candidate, apart from its key.
 const CANDIDATE_BYTES: usize = 96;
@@ -98,8 +101,8 @@ impl SearchState {
         let effort = statement.settings.vector_search_effort;
         let mut search = Search::begin(index, self.table.id, query, effort, &view).await?;
         let fetched_max = FETCHED_ROWS_MIN.max(search.entries_estimate / FETCH_COST);
-        // The transaction may have written on top of a version that its snapshot of the index lacks, or into a
-        // partition that it lacks. Its rows are therefore always candidates.
+        // The transaction may have written on top of a version that its snapshot of the index lacks, or into
+        // a partition that it lacks. Its rows are therefore always candidates.
         let written = view.written_keys(&row_range(self.table.id), fetched_max);
         let Some(written) = written.filter(|_| self.wanted <= fetched_max / 2) else { return Ok(None) };
         let unbounded =
@@ -176,8 +179,8 @@ impl SearchState {
         }
     }
 
-    /// Returns the number of rows to fetch next from the end of `candidates`. The last `within` of them may lie within
-    /// the [radius](Self::radius), and are all that a search without a filter needs.
+    /// Returns the number of rows to fetch next from the end of `candidates`. The last `within` of them may
+    /// lie within the [radius](Self::radius), and are all that a search without a filter needs.
     fn rows_to_fetch(&self, candidates: &[Candidate], within: usize) -> usize {
         let cutoff = self.cutoff();
         let contenders = candidates.iter().rev().take_while(|candidate| candidate.lower < cutoff);

@@ -1,6 +1,7 @@
 //! The text of SHOW ENGINE INNODB STATUS: the last deadlock and the active transactions.
 //!
-//! Programs parse this text, so it keeps InnoDB's layout. Page numbers, OS thread handles and query ids are 0.
+//! Programs parse this text, so it keeps InnoDB's layout. Page numbers, OS thread handles and query ids
+//! are 0.
 
 use std::time::Duration;
 
@@ -60,8 +61,8 @@ fn transaction(id: u64, snapshot: &Snapshot<'_>, ctx: &StatementContext) -> Stri
     )
 }
 
-/// Describes the deadlock of which the statement's transaction is the victim, if any. It must be called before the
-/// transaction is rolled back, while the other statements are still waiting.
+/// Describes the deadlock of which the statement's transaction is the victim, if any. It must be called
+/// before the transaction is rolled back, while the other statements are still waiting.
 pub async fn deadlock_report(ctx: &StatementContext) -> Option<DeadlockReport> {
     let cycle = ctx.txn.active_transaction()?.locker().take_deadlock();
     if cycle.is_empty() {

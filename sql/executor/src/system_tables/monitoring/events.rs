@@ -1,4 +1,5 @@
-//! System tables for the current and recent statements and transactions of each connection, and its prepared statements.
+//! System tables for the current and recent statements and transactions of each connection, and its prepared
+//! statements.
 
 use rutile_error::Error;
 use rutile_monitor::activity::picos;

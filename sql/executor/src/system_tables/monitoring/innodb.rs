@@ -1,4 +1,5 @@
-//! The `INNODB_*` tables that describe tables, columns, indexes and foreign keys, their statistics, and `INNODB_METRICS`.
+//! The `INNODB_*` tables that describe tables, columns, indexes and foreign keys, their statistics, and
+//! `INNODB_METRICS`.
 
 use rutile_catalog::estimate::Detail;
 use rutile_error::Result;
@@ -48,8 +49,8 @@ pub fn tables(request: &TableRequest<'_>) -> Vec<NamedRow> {
     rows.collect()
 }
 
-/// Returns the rows of `INNODB_COLUMNS`. `PRTYPE` has only the flags for NOT NULL and UNSIGNED, and `LEN` is known only
-/// for integers, floating-point numbers and strings that are not BLOBs.
+/// Returns the rows of `INNODB_COLUMNS`. `PRTYPE` has only the flags for NOT NULL and UNSIGNED, and `LEN` is
+/// known only for integers, floating-point numbers and strings that are not BLOBs.
 pub fn columns(request: &TableRequest<'_>) -> Vec<NamedRow> {
     let mut rows = Vec::new();
     for (_, table) in request.tables().filter(|(_, table)| table.kind == TableKind::Base) {
@@ -181,8 +182,8 @@ pub fn indexes(request: &TableRequest<'_>) -> Vec<NamedRow> {
     rows
 }
 
-/// Returns the base tables, each with its estimated number of rows and, if the query reads one of `size_columns`, of pages
-/// of rows and of index entries.
+/// Returns the base tables, each with its estimated number of rows and, if the query reads one of
+/// `size_columns`, of pages of rows and of index entries.
 async fn sized_tables<'a>(
     request: &TableRequest<'a>,
     size_columns: [&str; 2],

@@ -166,7 +166,8 @@ impl<'a> Snapshot<'a> {
         self.transaction(txn).map_or(UNKNOWN_MODE, |txn| mode(txn.requests_shared_lock))
     }
 
-    /// Returns the id and mode of the lock that blocks each wait. The mode is unknown if the lock is not listed.
+    /// Returns the id and mode of the lock that blocks each wait. The mode is unknown if the lock is not
+    /// listed.
     fn blockers(&self) -> Vec<(String, &'static str)> {
         let blocker = |wait: &WaitForEntry| {
             let holder = wait.wait_for_txn;

@@ -1,8 +1,8 @@
 //! System tables for monitoring: sessions, transactions, locks and table I/O, and SHOW ENGINE INNODB STATUS.
 //!
 //! They cover [all SQL servers](super::cluster). A thread id is a connection id,
-//! and a transaction id is a start timestamp. A row names only the columns that apply to Rutile. The others are
-//! NULL, or 0 or empty if they cannot be NULL.
+//! and a transaction id is a start timestamp. A row names only the columns that apply to Rutile. The others
+//! are NULL, or 0 or empty if they cannot be NULL.
 
 mod engine_status;
 mod events;

@@ -42,8 +42,8 @@ pub async fn threads(ctx: &StatementContext) -> Vec<NamedRow> {
     all_threads(ctx).await.into_iter().map(row).collect()
 }
 
-/// Returns the rows of `session_connect_attrs`. With `only_own`, returns those of `session_account_connect_attrs`, which has
-/// only the connections of the same user from the same host.
+/// Returns the rows of `session_connect_attrs`. With `only_own`, returns those of
+/// `session_account_connect_attrs`, which has only the connections of the same user from the same host.
 pub async fn attributes(only_own: bool, ctx: &StatementContext) -> Vec<NamedRow> {
     let threads = all_threads(ctx).await;
     let access = ctx.environment.security_context();

@@ -109,8 +109,8 @@ pub fn variable_sources(ctx: &StatementContext) -> Vec<NamedRow> {
     ctx.environment.variables(VariableScope::Session).into_iter().map(row).collect()
 }
 
-/// Returns the names and values of SHOW ENGINE PERFORMANCE_SCHEMA STATUS: estimates of the instrumentation's memory on all
-/// servers, in bytes.
+/// Returns the names and values of SHOW ENGINE PERFORMANCE_SCHEMA STATUS: estimates of the instrumentation's
+/// memory on all servers, in bytes.
 pub async fn performance_schema_status(ctx: &StatementContext) -> Vec<(String, usize)> {
     let mut threads = 0;
     let mut digests = 0;

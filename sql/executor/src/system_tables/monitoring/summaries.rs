@@ -1,5 +1,6 @@
-//! System tables that sum connections, status counters, statements, transactions, errors and memory by thread, account,
-//! user or host, or globally. They have rows only for the kinds of statements and the errors that have occurred.
+//! System tables that sum connections, status counters, statements, transactions, errors and memory by
+//! thread, account, user or host, or globally. They have rows only for the kinds of statements and the errors
+//! that have occurred.
 
 use std::collections::BTreeMap;
 

@@ -79,8 +79,8 @@ pub async fn by_object(request: &TableRequest<'_>) -> Vec<NamedRow> {
     rows
 }
 
-/// Returns the rows of `table_io_waits_summary_by_index_usage`. As in MySQL, inserts belong to no index. The other
-/// operations on rows belong to the clustered index, if there is one.
+/// Returns the rows of `table_io_waits_summary_by_index_usage`. As in MySQL, inserts belong to no index. The
+/// other operations on rows belong to the clustered index, if there is one.
 pub async fn by_index(request: &TableRequest<'_>) -> Vec<NamedRow> {
     let mut rows = Vec::new();
     for (database, table, counts) in counted_tables(request).await {

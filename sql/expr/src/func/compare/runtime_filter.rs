@@ -1,15 +1,15 @@
 //! Runtime filter: a set of the join keys of the build side, pushed down to the scan of the probe side.
 //!
-//! A key is represented by a 64-bit *code*: an integer by its value, and any other key by a hash. Other processes probe
-//! the filter, so the hashes must be identical on every machine.
+//! A key is represented by a 64-bit *code*: an integer by its value, and any other key by a hash. Other
+//! processes probe the filter, so the hashes must be identical on every machine.
 //!
 //! | Codes | Filter | Serialized form |
 //! |---|---|---|
 //! | Close together | An exact bitmap | `BITMAP_TAG`, the lowest code, one bit per code from there |
 //! | Otherwise | A blocked Bloom filter | `BLOOM_TAG`, 64-bit blocks |
 //!
-//! In the Bloom filter, each key sets four bits in one block, and there are 16 bits per key, which gives a false positive
-//! rate of about 1%.
+//! In the Bloom filter, each key sets four bits in one block, and there are 16 bits per key, which gives a
+//! false positive rate of about 1%.
 //!
 //! Source: Putze, Sanders, Singler, "Cache-, Hash- and Space-Efficient Bloom Filters" (WEA '07) §3.
 

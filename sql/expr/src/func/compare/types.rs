@@ -319,7 +319,8 @@ fn refine_constant(
     (name, converted.unwrap_or(constant))
 }
 
-/// Warns if a date or time column is compared with a number that denotes no date or time, such as a Unix timestamp.
+/// Warns if a date or time column is compared with a number that denotes no date or time, such as a Unix
+/// timestamp.
 fn warn_if_not_temporal(ctx: &EvalContext, column: &Expr, constant: &Expr) {
     let (Expr::Column { name, field_type: to, .. }, Expr::Literal { value, field_type: from }) =
         (column, constant)
@@ -369,9 +370,9 @@ pub(crate) fn resolve_comparison(
     compare(ctx, entry.function.name, a, b, OnInvalidDate::Fail)
 }
 
-/// Replaces a parameter with its value if it is compared with a numeric or temporal column and holds a number of a
-/// different type. The comparison then uses the column's type and can use an index. A string that is compared
-/// with any other exact numeric expression becomes a decimal.
+/// Replaces a parameter with its value if it is compared with a numeric or temporal column and holds a number
+/// of a different type. The comparison then uses the column's type and can use an index. A string that is
+/// compared with any other exact numeric expression becomes a decimal.
 fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
     let Expr::Param { index, field_type, .. } = &expr else { return expr };
     let to = other.field_type();
@@ -397,8 +398,9 @@ fn embed_param(ctx: &EvalContext, expr: Expr, other: &Expr) -> Expr {
     }
 }
 
-/// Rounds a DOUBLE that is computed from `DOUBLE(M,D)` values, if the other operand also has a fixed number of decimals.
-/// MySQL disregards differences beyond them, so that `price * 3 = 3.3` holds for a price of 1.10.
+/// Rounds a DOUBLE that is computed from `DOUBLE(M,D)` values, if the other operand also has a fixed number
+/// of decimals. MySQL disregards differences beyond them, so that `price * 3 = 3.3` holds for a price of
+/// 1.10.
 fn round_fixed_doubles(ctx: &EvalContext, a: Expr, b: Expr) -> Result<(Expr, Expr)> {
     let decimals = |expr: &Expr| {
         let ty = expr.field_type();

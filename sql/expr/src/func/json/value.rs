@@ -51,7 +51,8 @@ pub fn call(
     ENTRIES[0].call(args, ty, collation)
 }
 
-/// Checks that the RETURNING type can represent a DEFAULT without loss. `ctx` must be configured to fail on bad values.
+/// Checks that the RETURNING type can represent a DEFAULT without loss. `ctx` must be configured to fail on
+/// bad values.
 ///
 /// # Errors
 ///

@@ -1,8 +1,9 @@
 //! Searches for the matches of a compiled pattern.
 //!
-//! PCRE2 cannot be interrupted, and its limits apply to each start position separately, so a search can take time
-//! that is quadratic in the subject's length. Such a search of a long subject runs on a low-priority thread, while
-//! the statement waits at checkpoints. After a KILL, the thread ends at its next match or at the subject's end.
+//! PCRE2 cannot be interrupted, and its limits apply to each start position separately, so a search can take
+//! time that is quadratic in the subject's length. Such a search of a long subject runs on a low-priority
+//! thread, while the statement waits at checkpoints. After a KILL, the thread ends at its next match or at
+//! the subject's end.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +24,8 @@ const LONG_SUBJECT_BYTES: usize = 16 << 10;
 const THREADS_MAX: usize = 16;
 /// Number of matches that a search thread may find in advance.
 const QUEUED_MATCHES_MAX: usize = 256;
-/// Time between the checkpoints of a statement that waits for a search thread, and the work that it counts as.
+/// Time between the checkpoints of a statement that waits for a search thread, and the work that it counts
+/// as.
 const WAIT_INTERVAL: Duration = Duration::from_millis(2);
 const WAIT_STEPS: usize = 10_000;
 /// PCRE2 error codes for an exceeded memory limit.
@@ -77,8 +79,8 @@ pub(super) fn nth_match(
         .transpose()
 }
 
-/// Iterates over the first `count_max` matches from byte offset `from`. Lookbehind can see the text before that
-/// offset.
+/// Iterates over the first `count_max` matches from byte offset `from`. Lookbehind can see the text before
+/// that offset.
 pub(super) fn matches<'a>(
     regex: &'a Arc<Regex>,
     subject: &'a str,

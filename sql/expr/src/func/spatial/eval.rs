@@ -227,7 +227,8 @@ impl<'a> Evaluator<'a> {
     }
 }
 
-/// Evaluates a spatial function for one row. Even short arguments can take long, so the call is interruptible.
+/// Evaluates a spatial function for one row. Even short arguments can take long, so the call is
+/// interruptible.
 pub(super) fn row(scope: &CallContext<'_>, values: &[Datum]) -> Result<Datum> {
     scope.ctx.interruptible(|| Evaluator::new(scope, |_| false)?.eval(values))
 }

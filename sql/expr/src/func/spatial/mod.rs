@@ -1,8 +1,8 @@
 //! Spatial functions (MySQL manual, "Spatial Analysis Functions"), on top of `rutile-spatial`.
 //!
-//! Each function is a row of a table: its names, parameters, result type and body. The parameters determine the
-//! implicit casts, and how geometry arguments are decoded and checked before the body runs. All functions return
-//! NULL if any argument is NULL.
+//! Each function is a row of a table: its names, parameters, result type and body. The parameters determine
+//! the implicit casts, and how geometry arguments are decoded and checked before the body runs. All functions
+//! return NULL if any argument is NULL.
 
 mod accessors;
 mod analysis;
@@ -48,11 +48,11 @@ const fn function(
 /// The treatment of an argument.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Param {
-    /// A geometry in a known reference system, with its coordinates in range. Geometry parameters come first, and
-    /// their SRIDs must be equal.
+    /// A geometry in a known reference system, with its coordinates in range. Geometry parameters come first,
+    /// and their SRIDs must be equal.
     Geometry,
-    /// The geometry of one of MySQL's older functions, which do not check the range and have a separate error for
-    /// the byte order.
+    /// The geometry of one of MySQL's older functions, which do not check the range and have a separate error
+    /// for the byte order.
     LegacyGeometry,
     /// Any number of arguments of a geometry type, which the body decodes.
     Members,
@@ -197,7 +197,8 @@ pub fn has_call(expr: &Expr) -> bool {
     expr.any_call(&|call| FUNCTIONS.contains_key(call.func.name))
 }
 
-/// Returns whether the function with this lowercase name takes two geometries, as predicates and distances do.
+/// Returns whether the function with this lowercase name takes two geometries, as predicates and distances
+/// do.
 #[must_use]
 pub fn is_binary(name: &str) -> bool {
     let is_binary = |function: &&Function| matches!(function.params, [Param::Geometry, Param::Geometry, ..]);

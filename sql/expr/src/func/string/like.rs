@@ -51,8 +51,8 @@ pub struct Pattern {
     has_irregular_letters: bool,
 }
 
-/// The ends of the names of the collations that equate different ASCII letters, as Latin does with I and J, or ignore case
-/// except in one letter, as Turkish does with I.
+/// The ends of the names of the collations that equate different ASCII letters, as Latin does with I and J,
+/// or ignore case except in one letter, as Turkish does with I.
 const IRREGULAR_COLLATIONS: [&str; 10] = [
     "_turkish_ci",
     "_roman_ci",
@@ -148,8 +148,8 @@ impl Pattern {
         self.run(chars.len(), |at| chars[at])
     }
 
-    /// Returns the alphanumeric runs of the pattern, in lower case and the longest first. An ASCII string that does not
-    /// contain them all cannot match.
+    /// Returns the alphanumeric runs of the pattern, in lower case and the longest first. An ASCII string
+    /// that does not contain them all cannot match.
     fn required_words(&self) -> Vec<Vec<u8>> {
         if self.literal.is_some()
             || self.has_irregular_letters
@@ -172,8 +172,8 @@ impl Pattern {
         words
     }
 
-    /// Returns 1 for each row that matches, and 0 for the others. The longest required word is searched in the bytes of
-    /// many rows at once, because a search of a short string is dominated by its start.
+    /// Returns 1 for each row that matches, and 0 for the others. The longest required word is searched in
+    /// the bytes of many rows at once, because a search of a short string is dominated by its start.
     fn match_rows(&self, texts: &ByteArrayView<'_>, rows: usize) -> Vec<i64> {
         let words = if rows >= PREFILTER_ROWS_MIN { self.required_words() } else { Vec::new() };
         let finders: Vec<Finder<'_>> = words.iter().map(Finder::new).collect();

@@ -14,7 +14,8 @@ pub(crate) const ENTRIES: &[FunctionEntry] =
 
 /// Flag: pad the result to the requested length with the weight of a space, or with zeros.
 const PAD_TO_LENGTH: i64 = 0x80;
-/// An upper bound for the weights of one character: an expansion to 18 characters, with three levels of two bytes.
+/// An upper bound for the weights of one character: an expansion to 18 characters, with three levels of two
+/// bytes.
 const WEIGHT_BYTES_PER_CHAR_MAX: u64 = 128;
 
 /// Resolves WEIGHT_STRING. With two arguments, the second is the `n` of `AS CHAR(n)`. With four, the last

@@ -163,8 +163,8 @@ fn resolve_getvar(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Ex
     Ok(entry.call(args, field_type, collation))
 }
 
-/// Resolves a per-row read of a user variable, for statements that also assign it. As in MySQL, the read has the
-/// type of the variable's value before the statement, and a new variable is a string. The optional second
+/// Resolves a per-row read of a user variable, for statements that also assign it. As in MySQL, the read has
+/// the type of the variable's value before the statement, and a new variable is a string. The optional second
 /// argument has the type of an earlier assignment, which determines the collation of a new variable.
 fn resolve_getvar_now(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let name = variable_name(ctx, &args[0])?;

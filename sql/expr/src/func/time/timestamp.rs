@@ -1,13 +1,13 @@
-//! TIMESTAMP semantics: a value of type TIMESTAMP is an instant, held in UTC from the stored row to the result
-//! set. Every other date and time is local.
+//! TIMESTAMP semantics: a value of type TIMESTAMP is an instant, held in UTC from the stored row to the
+//! result set. Every other date and time is local.
 //!
 //! Local time cannot identify an instant, because an hour repeats when daylight saving time ends. Copying,
-//! sorting, grouping and comparing TIMESTAMP values therefore never converts them. A conversion to the session
-//! time zone is an explicit node of the expression tree, which the registry inserts wherever a TIMESTAMP is
-//! used as another type. No function implementation needs to know about time zones for it.
+//! sorting, grouping and comparing TIMESTAMP values therefore never converts them. A conversion to the
+//! session time zone is an explicit node of the expression tree, which the registry inserts wherever a
+//! TIMESTAMP is used as another type. No function implementation needs to know about time zones for it.
 //!
-//! Outside expressions, values are converted by column assignment (`convert::assignment`) and where they leave
-//! the statement ([`local_array`], [`local_value`]).
+//! Outside expressions, values are converted by column assignment (`convert::assignment`) and where they
+//! leave the statement ([`local_array`], [`local_value`]).
 
 use std::sync::Arc;
 
@@ -92,8 +92,8 @@ fn calls_any(expr: &Expr, names: &[&str]) -> bool {
     found
 }
 
-/// Returns true if a deterministic expression can have different values under different settings of `time_zone` or
-/// `system_time_zone`.
+/// Returns true if a deterministic expression can have different values under different settings of
+/// `time_zone` or `system_time_zone`.
 #[must_use]
 pub fn depends_on_time_zone(expr: &Expr) -> bool {
     calls_any(expr, &[TO_LOCAL.name, EARLIEST.name, LATEST.name, "from_unixtime", "convert_tz"])

@@ -1,7 +1,7 @@
 //! Distances between vectors, under the names of MariaDB, MySQL HeatWave and TiDB.
 //!
-//! They are computed in double precision. A distance that is undefined, such as the cosine distance from a zero
-//! vector, is NULL.
+//! They are computed in double precision. A distance that is undefined, such as the cosine distance from a
+//! zero vector, is NULL.
 
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 
 use std::ops::Add;
 
-/// Number of independent partial sums. Floating-point addition is not associative, so a loop with one sum would
-/// not be vectorized.
+/// Number of independent partial sums. Floating-point addition is not associative, so a loop with one sum
+/// would not be vectorized.
 const LANES: usize = 16;
 
 /// Returns the sum of `term` over the pairs of elements of two equally long slices.

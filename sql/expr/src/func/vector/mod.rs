@@ -207,7 +207,8 @@ mod tests {
 
     use super::*;
 
-    /// Parses damaged vectors, for `VECTOR_FUZZ_SECONDS` if that is set. Whatever parses must survive a round trip.
+    /// Parses damaged vectors, for `VECTOR_FUZZ_SECONDS` if that is set. Whatever parses must survive a round
+    /// trip.
     #[test]
     fn fuzz() {
         const PIECES: [&str; 14] =

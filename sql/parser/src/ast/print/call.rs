@@ -385,7 +385,8 @@ impl Printer<'_> {
     }
 }
 
-/// Prints the name of a character set or collation. It can be any text in a part of a query that is never bound.
+/// Prints the name of a character set or collation. It can be any text in a part of a query that is never
+/// bound.
 fn word(name: &str) -> String {
     let is_plain = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if is_plain { name.to_owned() } else { quote_name(name) }

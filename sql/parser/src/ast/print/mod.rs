@@ -34,9 +34,9 @@ const BOOLEAN_FUNCTIONS: [&str; 12] = [
 
 impl Expr {
     /// Returns the canonical text of an expression over the columns of one table, or `None` if the expression
-    /// has no canonical form. Each string gets an introducer, and means the same in every session. `connection` is the
-    /// character set of strings that were written without an introducer, and `client` is the character set in
-    /// which the statement was sent.
+    /// has no canonical form. Each string gets an introducer, and means the same in every session.
+    /// `connection` is the character set of strings that were written without an introducer, and `client` is
+    /// the character set in which the statement was sent.
     pub fn canonical(&self, connection: Charset, client: Charset) -> Option<String> {
         Printer {
             charset: connection.name(),

@@ -18,7 +18,8 @@ impl Parser<'_> {
     ///
     /// # Errors
     ///
-    /// Returns a syntax error if the input does not match this rule, or error 1470 for a name that is too long.
+    /// Returns a syntax error if the input does not match this rule, or error 1470 for a name that is too
+    /// long.
     pub fn account(&mut self) -> Result<AccountRef> {
         if self.is_kw("USER") && self.peek().kind == Tok::LParen || self.is_kw("CURRENT_USER") {
             self.bump();

@@ -125,8 +125,8 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Parses `ADD … IF NOT EXISTS` or `DROP … IF EXISTS` of a column or a named index, as MariaDB and TiDB have them.
-    /// Consumes nothing if another action follows.
+    /// Parses `ADD … IF NOT EXISTS` or `DROP … IF EXISTS` of a column or a named index, as MariaDB and TiDB
+    /// have them. Consumes nothing if another action follows.
     fn conditional_action(&mut self) -> Result<Option<AlterAction>> {
         let mark = self.mark();
         let Some(verb) = self.eat_any(&["ADD", "DROP"]) else { return Ok(None) };

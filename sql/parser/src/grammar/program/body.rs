@@ -61,7 +61,8 @@ impl Parser<'_> {
         })
     }
 
-    /// Parses statements, each followed by a semicolon, up to one of `terminators`. There must be at least one.
+    /// Parses statements, each followed by a semicolon, up to one of `terminators`. There must be at least
+    /// one.
     fn statements(&mut self, terminators: &[&str]) -> Result<()> {
         loop {
             self.program_statement()?;
@@ -183,7 +184,8 @@ impl Parser<'_> {
         self.expect_kws(&["END", keyword])
     }
 
-    /// Parses a condition, emits a jump to `target` for the case that it is not true, and returns its position.
+    /// Parses a condition, emits a jump to `target` for the case that it is not true, and returns its
+    /// position.
     fn condition(&mut self, target: usize) -> Result<usize> {
         let fragment = self.expr_fragment()?;
         Ok(self.builder().emit(Operation::JumpUnless { fragment, target, end: 0 }))
@@ -215,8 +217,8 @@ impl Parser<'_> {
         self.expect_kws(&["END", "IF"])
     }
 
-    /// Parses the rest of a CASE statement. Its operand and conditions become one CASE expression, which yields the
-    /// number of the branch.
+    /// Parses the rest of a CASE statement. Its operand and conditions become one CASE expression, which
+    /// yields the number of the branch.
     fn case_statement(&mut self) -> Result<()> {
         let start = self.tok.start;
         let switch = self.builder().emit_forward_jump();

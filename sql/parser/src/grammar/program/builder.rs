@@ -118,7 +118,8 @@ impl ProgramBuilder {
         cursor.ok_or(Error::UndefinedCursor { name })
     }
 
-    /// Returns the slot of `OLD.column` or `NEW.column`, or `None` if `row` is neither or this is not a trigger.
+    /// Returns the slot of `OLD.column` or `NEW.column`, or `None` if `row` is neither or this is not a
+    /// trigger.
     pub(super) fn trigger_column(
         &mut self,
         row: &str,

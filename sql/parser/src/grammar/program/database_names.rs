@@ -1,5 +1,6 @@
-//! Finds the names of databases in the text of a stored program or view. Only the grammar can tell them apart from
-//! aliases: `a.b` is a table of database `a` in a FROM clause, and a column of table `a` in an expression.
+//! Finds the names of databases in the text of a stored program or view. Only the grammar can tell them apart
+//! from aliases: `a.b` is a table of database `a` in a FROM clause, and a column of table `a` in an
+//! expression.
 
 use std::ops::Range;
 
@@ -21,8 +22,8 @@ pub struct DatabaseName {
     pub object: Option<Ident>,
 }
 
-/// Returns the names of databases in the body of a program that has these parameters, in order. A query is a valid
-/// body of a procedure.
+/// Returns the names of databases in the body of a program that has these parameters, in order. A query is a
+/// valid body of a procedure.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! The statements that stored programs must not contain. Source: MySQL manual, "Restrictions on Stored Programs".
+//! The statements that stored programs must not contain. Source: MySQL manual, "Restrictions on Stored
+//! Programs".
 
 use rutile_error::{Error, Result};
 
@@ -9,8 +10,8 @@ impl Statement {
     ///
     /// # Errors
     ///
-    /// Fails with error 1314 for a statement that no program may run. In a function or trigger, also fails for one
-    /// that returns a result set, ends the transaction or is dynamic SQL.
+    /// Fails with error 1314 for a statement that no program may run. In a function or trigger, also fails
+    /// for one that returns a result set, ends the transaction or is dynamic SQL.
     pub fn check_allowed_in(&self, kind: BodyKind) -> Result<()> {
         use Statement as S;
         let forbidden = |statement| Err(Error::NotAllowedInProgram { statement });

@@ -118,7 +118,8 @@ impl Charset {
         self.info().default_collation
     }
 
-    /// Returns the default collation where `default_collation_for_utf8mb4` applies and has the value `utf8mb4`.
+    /// Returns the default collation where `default_collation_for_utf8mb4` applies and has the value
+    /// `utf8mb4`.
     #[must_use]
     pub fn default_collation_with(self, utf8mb4: Collation) -> Collation {
         if self == Charset::Utf8mb4 { utf8mb4 } else { self.default_collation() }
@@ -202,8 +203,8 @@ impl Charset {
         }
     }
 
-    /// Returns the bytes that a client with this character set has sent for a string of a statement. A string that is invalid
-    /// in it has been kept as UTF-8.
+    /// Returns the bytes that a client with this character set has sent for a string of a statement. A string
+    /// that is invalid in it has been kept as UTF-8.
     #[must_use]
     pub fn sent_bytes(self, text: &str) -> Cow<'_, [u8]> {
         if text.chars().all(|c| self.can_encode(c)) {

@@ -157,8 +157,8 @@ impl Collation {
         out
     }
 
-    /// Appends a sort key for a string without spaces, which needs no padding. With `as_prefix`, appends only the
-    /// primary weights, with which the keys of longer strings start.
+    /// Appends a sort key for a string without spaces, which needs no padding. With `as_prefix`, appends only
+    /// the primary weights, with which the keys of longer strings start.
     pub fn word_key_into(self, word: &[u8], as_prefix: bool, out: &mut Vec<u8>) {
         match self.algorithm() {
             Algorithm::Bytes | Algorithm::CodePoint => out.extend_from_slice(word),
@@ -168,7 +168,8 @@ impl Collation {
     }
 
     /// Returns whether a word starts with `prefix`, given the complete keys of both from
-    /// [`Collation::word_key_into`]. The weights must agree on every level, so accents count if they are significant.
+    /// [`Collation::word_key_into`]. The weights must agree on every level, so accents count if they are
+    /// significant.
     #[must_use]
     pub fn word_key_starts_with(self, key: &[u8], prefix: &[u8]) -> bool {
         fn levels(key: &[u8]) -> impl Iterator<Item = &[[u8; 2]]> {

@@ -43,8 +43,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns the faults of a family, beginning with that of the first round. The kinds of files and the parts are
-    /// those that the nodes have, so new ones are covered without being listed here.
+    /// Returns the faults of a family, beginning with that of the first round. The kinds of files and the
+    /// parts are those that the nodes have, so new ones are covered without being listed here.
     pub fn of_family(family: &str, cluster: &Cluster) -> Vec<Fault> {
         match family {
             "clock" => {
@@ -72,8 +72,8 @@ impl Fault {
         }
     }
 
-    /// Returns the checks of which one must name the node while the fault lasts. There are none for a fault that is
-    /// over at once.
+    /// Returns the checks of which one must name the node while the fault lasts. There are none for a fault
+    /// that is over at once.
     pub fn checks(&self) -> &'static [&'static str] {
         match self {
             Fault::ClockStep { .. } | Fault::ClockDrift { .. } => &[CLOCK_OFFSET.name],

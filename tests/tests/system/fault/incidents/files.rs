@@ -12,8 +12,8 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
-/// Returns the files that are not empty, largest first, by their kind. A *kind* consists of the words of the relative
-/// path that have no digit: that of `kv-1/db/000012.sst` is `kv-db-sst`.
+/// Returns the files that are not empty, largest first, by their kind. A *kind* consists of the words of the
+/// relative path that have no digit: that of `kv-1/db/000012.sst` is `kv-db-sst`.
 pub fn by_kind(dir: &Path) -> BTreeMap<String, Vec<PathBuf>> {
     let with_size = |path: PathBuf| (path.metadata().map_or(0, |metadata| metadata.len()), path);
     let mut files: Vec<(u64, PathBuf)> = files_below(dir).into_iter().map(with_size).collect();
@@ -28,8 +28,8 @@ pub fn by_kind(dir: &Path) -> BTreeMap<String, Vec<PathBuf>> {
     kinds
 }
 
-/// Flips one bit in place, and returns the offset of its byte. `position`, in `0.0..1.0`, is a fraction of the contents
-/// without their trailing zeros, which are preallocated space.
+/// Flips one bit in place, and returns the offset of its byte. `position`, in `0.0..1.0`, is a fraction of
+/// the contents without their trailing zeros, which are preallocated space.
 pub fn flip_bit(path: &Path, position: f64) -> std::io::Result<usize> {
     let contents = std::fs::read(path)?;
     let last = contents.iter().rposition(|byte| *byte != 0).ok_or(ErrorKind::UnexpectedEof)?;

@@ -2,11 +2,12 @@
 //!
 //! 1. No acknowledged write is lost, and no answer is wrong.
 //! 2. The other nodes serve again, within `PAUSE_SECONDS_MAX` if that is set.
-//! 3. `rutile doctor` names a fault while it lasts. Afterwards the cluster heals by itself, or the damage is named.
+//! 3. `rutile doctor` names a fault while it lasts. Afterwards the cluster heals by itself, or the damage is
+//!    named.
 //! 4. When doctor finds nothing, stopping a node is harmless.
 //!
-//! The first round has one fixed incident of each family in `FAULT_FAMILIES`. Until `FAULT_SECONDS` have passed, all
-//! faults of those families then follow in random order:
+//! The first round has one fixed incident of each family in `FAULT_FAMILIES`. Until `FAULT_SECONDS` have
+//! passed, all faults of those families then follow in random order:
 //!
 //! ```text
 //! FAULT_FAMILIES=disk,data FAULT_SECONDS=600 scripts/test.sh -p rutile-tests fault::incidents -- --nocapture
@@ -70,8 +71,8 @@ async fn broken_node_is_survived_and_reported() {
     assert!(violations.is_empty(), "FAULT_SEED={seed}: {violations:#?}");
 }
 
-/// Returns whether doctor has found nothing. A slow disk does not count: a busy machine causes that finding, and it
-/// outlasts its cause by half a minute.
+/// Returns whether doctor has found nothing. A slow disk does not count: a busy machine causes that finding,
+/// and it outlasts its cause by half a minute.
 fn is_nothing(findings: &[(String, String)]) -> bool {
     findings.iter().all(|(check, _)| check == checks::DISK_SLOW.name)
 }
@@ -328,7 +329,8 @@ impl Incidents<'_> {
         is_nothing(&findings)
     }
 
-    /// Waits until a node has repaired its files. If it does not, the damage must be named, and the node is replaced.
+    /// Waits until a node has repaired its files. If it does not, the damage must be named, and the node is
+    /// replaced.
     async fn wait_for_repair(&self, victim: usize) {
         let exits_max = self.manager.exits() + CRASH_LOOP_EXITS;
         let is_in_crash_loop = || async { self.manager.exits() >= exits_max };
@@ -356,8 +358,8 @@ impl Incidents<'_> {
         self.wait_for_health().await;
     }
 
-    /// Stops a node, and requires that the others serve. They then both have the entries that it shared with only one of
-    /// them, so damaging it is a single fault.
+    /// Stops a node, and requires that the others serve. They then both have the entries that it shared with
+    /// only one of them, so damaging it is a single fault.
     async fn stop(&mut self, node: usize) {
         let signal = self.choose(&[Signal::SIGINT, Signal::SIGTERM, Signal::SIGKILL, Signal::SIGKILL]);
         let process = &self.cluster.nodes[node];

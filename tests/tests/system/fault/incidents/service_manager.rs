@@ -51,7 +51,8 @@ impl<'a> ServiceManager<'a> {
         crashes
     }
 
-    /// Restarts the fragile node, without its fail points, until the future is dropped. Panics if another node exits.
+    /// Restarts the fragile node, without its fail points, until the future is dropped. Panics if another
+    /// node exits.
     pub async fn run(&self) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;

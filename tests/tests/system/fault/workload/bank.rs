@@ -165,7 +165,8 @@ async fn transfer(client: &mut WorkloadClient, id: i64) -> Result<(), StatementF
     }
     session.change("UPDATE accounts SET balance = balance + ? WHERE id = ?", (amount, target)).await?;
     session.change("INSERT INTO ledger VALUES (?, ?, ?, ?)", (id, source, target, amount)).await?;
-    // A shared lock on a key is committed last. One on a range makes a transaction across stores use two-phase commit.
+    // A shared lock on a key is committed last. One on a range makes a transaction across stores use
+    // two-phase commit.
     if rng.random_bool(0.3) {
         let third = rng.random_range(0..ACCOUNTS);
         let query = if rng.random_bool(0.5) {

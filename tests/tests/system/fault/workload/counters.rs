@@ -1,8 +1,8 @@
-//! Counter workload: autocommit statements run `n = n + 1`. Every acknowledged increment counts exactly once, an
-//! undetermined one at most once, and a rejected one not at all.
+//! Counter workload: autocommit statements run `n = n + 1`. Every acknowledged increment counts exactly once,
+//! an undetermined one at most once, and a rejected one not at all.
 //!
-//! An undetermined increment could hide a repeated one, so its counter is not used again. For the same reason each
-//! client has a counter of its own, besides the one for which all contend.
+//! An undetermined increment could hide a repeated one, so its counter is not used again. For the same reason
+//! each client has a counter of its own, besides the one for which all contend.
 //!
 //! Half of the increments also change a foreign key, and so hold a shared lock in another table.
 
@@ -112,8 +112,8 @@ impl Counters {
     }
 }
 
-/// Increments a counter, and returns the number of affected rows. Weakened, it reads the shared counter without a
-/// lock, and repeats the increment of any other.
+/// Increments a counter, and returns the number of affected rows. Weakened, it reads the shared counter
+/// without a lock, and repeats the increment of any other.
 async fn increment(client: &mut WorkloadClient, id: i64) -> Result<u64, StatementFailure> {
     let statement = if client.rng.random() {
         "UPDATE counters SET n = n + 1 WHERE id = ?"

@@ -1,4 +1,5 @@
-//! Foreign key workload: clients add and delete parents, and add children to them. No child may outlive its parent.
+//! Foreign key workload: clients add and delete parents, and add children to them. No child may outlive its
+//! parent.
 
 use rand::Rng;
 use rutile_tests::cluster::sql::StatementFailure;

@@ -79,8 +79,8 @@ impl ListAppend {
         slot as i64 * SLOT_IDS + 2 * (*count / APPENDS_MAX)
     }
 
-    /// Runs an explicit transaction, in which each statement is an append with probability `append_share`, and
-    /// otherwise one of `reads`.
+    /// Runs an explicit transaction, in which each statement is an append with probability `append_share`,
+    /// and otherwise one of `reads`.
     async fn transact(
         &self,
         client: &mut WorkloadClient,

@@ -1,11 +1,11 @@
 //! A checker for list-append histories, after Elle (Kingsbury and Alvaro, VLDB 2020).
 //!
 //! A final list is the order of its versions, and each element names its writer. That gives the write-write,
-//! write-read and read-write dependencies between the transactions that took effect, and real time adds more. The
-//! history is strictly serializable if they have no cycle.
+//! write-read and read-write dependencies between the transactions that took effect, and real time adds more.
+//! The history is strictly serializable if they have no cycle.
 //!
-//! An autocommit read of one row takes no timestamp, so it is not ordered against snapshots. Each of the two is
-//! checked together with all other transactions.
+//! An autocommit read of one row takes no timestamp, so it is not ordered against snapshots. Each of the two
+//! is checked together with all other transactions.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fmt::Write as _;

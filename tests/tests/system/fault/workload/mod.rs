@@ -1,8 +1,8 @@
 //! Workloads that run during fault injection, and the invariants checked afterwards.
 //!
-//! Each workload has clients on every SQL server. A client stays with its server, so the progress of all clients
-//! shows that every server has recovered. Each workload also has a *weakened* form, which breaks its invariant on
-//! purpose to test the checker.
+//! Each workload has clients on every SQL server. A client stays with its server, so the progress of all
+//! clients shows that every server has recovered. Each workload also has a *weakened* form, which breaks its
+//! invariant on purpose to test the checker.
 
 mod bank;
 mod counters;
@@ -170,8 +170,8 @@ struct ClientTask {
     task: JoinHandle<()>,
 }
 
-/// The name of the client that changes the schema. It need not make progress, because its statements fail when
-/// they repeat one whose outcome was unknown.
+/// The name of the client that changes the schema. It need not make progress, because its statements fail
+/// when they repeat one whose outcome was unknown.
 const SCHEMA_CHANGES: &str = "schema changes";
 /// The names of the clients whose pause is measured. The others read, or queue for a single lock.
 const WRITERS: [&str; 3] = ["transfers", "counters", "inserts"];
@@ -309,8 +309,8 @@ impl Workloads {
         self.context.fault_start.store(self.context.now(), Ordering::Relaxed);
     }
 
-    /// Returns the clients of each kind and server that have completed no operation that began after `from`. Those
-    /// of the server `excepted` are left out.
+    /// Returns the clients of each kind and server that have completed no operation that began after `from`.
+    /// Those of the server `excepted` are left out.
     fn lagging(&self, from: u64, excepted: Option<usize>) -> Vec<&ClientTask> {
         let kind = |client: &ClientTask| (client.name, client.server);
         let has_progressed = |client: &&ClientTask| client.outcomes.lock().last_success_start > from;
@@ -346,7 +346,8 @@ impl Workloads {
         assert!(stuck.is_empty(), "clients make no progress: {stuck:#?}");
     }
 
-    /// Returns the time until new writes have succeeded on every server but `excepted`, or [`TIMEOUT`] if they do not.
+    /// Returns the time until new writes have succeeded on every server but `excepted`, or [`TIMEOUT`] if
+    /// they do not.
     pub async fn time_writes_except(&self, excepted: usize) -> Duration {
         let from = self.context.now();
         let start = Instant::now();

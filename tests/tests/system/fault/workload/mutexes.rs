@@ -1,5 +1,5 @@
-//! Mutex workload: a lock guards the rows of another table. Its holder issues the ticket `MAX(n) + 1`, which it
-//! reads without a lock, so only the mutex keeps a number from being issued twice.
+//! Mutex workload: a lock guards the rows of another table. Its holder issues the ticket `MAX(n) + 1`, which
+//! it reads without a lock, so only the mutex keeps a number from being issued twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

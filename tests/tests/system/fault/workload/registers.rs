@@ -93,8 +93,8 @@ impl Registers {
         self.histories.lock().entry(key).or_default().unknown += UNKNOWN_MAX;
     }
 
-    /// Runs random operations until the workload stops. Weakened, it reads transactional keys in a snapshot that
-    /// is two seconds old.
+    /// Runs random operations until the workload stops. Weakened, it reads transactional keys in a snapshot
+    /// that is two seconds old.
     pub async fn operate(self: Arc<Self>, mut client: WorkloadClient, api: RegisterApi) {
         let clients = client.context.clone();
         while client.proceed().await {

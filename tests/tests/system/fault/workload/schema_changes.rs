@@ -15,8 +15,8 @@ const TABLES: [(&str, &str); 6] = [
     ("members", "family"),
 ];
 
-/// The new column is invisible, so the statements of the workloads stay valid. Many of these changes fail, because the
-/// table has or lacks that column or the index.
+/// The new column is invisible, so the statements of the workloads stay valid. Many of these changes fail,
+/// because the table has or lacks that column or the index.
 const CHANGES: [&str; 10] = [
     "ADD note INT NOT NULL DEFAULT 1 INVISIBLE",
     "MODIFY note VARCHAR(20) NOT NULL DEFAULT '1' INVISIBLE",

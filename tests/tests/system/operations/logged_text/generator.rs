@@ -1,4 +1,5 @@
-//! Generates statements with random comments, quotes, character sets and SQL modes, and the plain text that each must mean.
+//! Generates statements with random comments, quotes, character sets and SQL modes, and the plain text that
+//! each must mean.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -41,7 +42,8 @@ const PIECES: [&str; 14] =
 const MODES: [&str; 5] =
     ["", "ANSI_QUOTES", "NO_BACKSLASH_ESCAPES", "ANSI,NO_BACKSLASH_ESCAPES", "IGNORE_SPACE"];
 
-/// A character set, with characters that resemble a space, or whose second byte resembles a backslash or a backtick.
+/// A character set, with characters that resemble a space, or whose second byte resembles a backslash or a
+/// backtick.
 struct Charset {
     name: &'static str,
     characters: [(char, &'static [u8]); 2],

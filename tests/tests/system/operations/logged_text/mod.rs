@@ -1,5 +1,6 @@
-//! Text means the same everywhere: the binary log has the statement that was authorized, MySQL and Rutile read each other's
-//! text alike, and no password is shown. `TEXT_ROUNDS` and `TEXT_SEED` choose the random statements.
+//! Text means the same everywhere: the binary log has the statement that was authorized, MySQL and Rutile
+//! read each other's text alike, and no password is shown. `TEXT_ROUNDS` and `TEXT_SEED` choose the random
+//! statements.
 
 mod generator;
 

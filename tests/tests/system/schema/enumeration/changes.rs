@@ -1,7 +1,7 @@
 //! The schema changes of the enumerations.
 //!
-//! The list is derived from exhaustive matches on the syntax tree. A new kind of statement or of `ALTER TABLE` action does
-//! not compile until it has examples here, or is declared to need none.
+//! The list is derived from exhaustive matches on the syntax tree. A new kind of statement or of
+//! `ALTER TABLE` action does not compile until it has examples here, or is declared to need none.
 
 use std::fmt;
 
@@ -98,8 +98,8 @@ fn actions(change: &Change) -> Vec<A> {
     }
 }
 
-/// Returns the examples of all arms. The patterns must be exhaustive for `$node`, and one of the nodes that `$nodes`
-/// finds in an example must match the pattern of its arm.
+/// Returns the examples of all arms. The patterns must be exhaustive for `$node`, and one of the nodes that
+/// `$nodes` finds in an example must match the pattern of its arm.
 macro_rules! examples {
     ($node:ty, $nodes:expr, { $($pattern:pat => [$($example:expr),* $(,)?],)* }) => {{
         let arm_of = |node: &$node| match node {
@@ -274,7 +274,8 @@ fn other_statements() -> Vec<Change> {
         S::DropDatabase(_) => [statement(Related, "DROP DATABASE d").recovered_by("FLASHBACK DATABASE d")],
         // See below.
         S::RecycleBin(_) => [],
-        // These statements change the catalog, but not a table that has rows. RESTORE only creates tables, as a clone does.
+        // These statements change the catalog, but not a table that has rows. RESTORE only creates tables, as
+        // a clone does.
         S::CreateDatabase(_) | S::AlterDatabase(_) | S::CreateView(_) | S::DropView(_) | S::SpatialSystem(_)
         | S::CreateRoutine(_) | S::AlterRoutine { .. } | S::CreateEvent(_) | S::AlterEvent(_) | S::Backup(_) | S::Bind(_)
         | S::Binlog(_) | S::Replica(_) | S::ResourceGroup(_) | S::SetPassword(_) | S::CreateUser(_) | S::AlterUser(_)

@@ -1,4 +1,5 @@
-//! The writes and transactions that run beside a schema change. Each has rows of its own, so their order does not matter.
+//! The writes and transactions that run beside a schema change. Each has rows of its own, so their order does
+//! not matter.
 
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use super::model::{Event, definition};
 use super::servers::DATABASE;
 use super::tables::{INITIAL_N, LASTING_PARENT};
 
-/// Time after which a statement counts as blocked, so that the case continues without it. This only chooses the schedule:
-/// the model accepts any.
+/// Time after which a statement counts as blocked, so that the case continues without it. This only chooses
+/// the schedule: the model accepts any.
 pub const BLOCKED_AFTER: Duration = Duration::from_millis(300);
 
 /// The row that an open transaction locks.

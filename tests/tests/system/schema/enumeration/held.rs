@@ -36,8 +36,8 @@ struct Held {
     open: Open,
     /// The server of the transaction, and of the first writes. The later writes go to the other one.
     server: Server,
-    /// Whether clients write to `t` directly, or only delete its parents. Direct writes keep a bulk load from being
-    /// published, and hold up a change.
+    /// Whether clients write to `t` directly, or only delete its parents. Direct writes keep a bulk load from
+    /// being published, and hold up a change.
     writes_directly: bool,
     ending: Ending,
 }

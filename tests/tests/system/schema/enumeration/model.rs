@@ -1,7 +1,7 @@
 //! The oracle of the enumerations: a model of the rows, which follows the writes that were acknowledged.
 //!
-//! A change may move rows to another table or to the recycle bin, but loses none. The model is therefore compared with the
-//! rows of all those places together.
+//! A change may move rows to another table or to the recycle bin, but loses none. The model is therefore
+//! compared with the rows of all those places together.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,8 @@ use super::tables::LOADED_ROWS;
 const ROW_TABLES: [&str; 4] = ["t", "renamed", "other", "recovered"];
 const DUPLICATE_ENTRY: u16 = 1062;
 const UNDETERMINED: u16 = 1105;
-/// The errors with which MySQL may fail a statement beside a schema change: an unknown database, column or table, a
-/// deadlock, a table that is newer than the snapshot, and the violations of a foreign key.
+/// The errors with which MySQL may fail a statement beside a schema change: an unknown database, column or
+/// table, a deadlock, a table that is newer than the snapshot, and the violations of a foreign key.
 const EXPECTED_ERRORS: [u16; 7] = [1049, 1054, 1146, 1213, 1412, 1451, 1452];
 
 /// Something that a client has done or seen. Writes are recorded once they are committed.
@@ -141,7 +141,8 @@ impl Model {
         Ok(Model { rows: rows(conn, &outline).await?, foreign_keys: foreign_keys(conn).await?, outline })
     }
 
-    /// Returns the violations of a case in which the change had this `result`, and the clients have recorded `events`.
+    /// Returns the violations of a case in which the change had this `result`, and the clients have recorded
+    /// `events`.
     pub async fn check(
         mut self,
         change: &Change,
@@ -232,8 +233,8 @@ impl Model {
         let is_deleted = |parent: Option<i64>| {
             events.iter().any(|event| matches!(event, Event::DeletedParent(id) if Some(*id) == parent))
         };
-        // A row may be gone if a foreign key ever tied it to a deleted parent. While the key lasts, the search for orphans
-        // demands that.
+        // A row may be gone if a foreign key ever tied it to a deleted parent. While the key lasts, the
+        // search for orphans demands that.
         let has_key = |column| cascades(&self.foreign_keys, column) || cascades(keys, column);
         let may_be_gone = |row: &Row| is_deleted(row.p) && has_key("p") || is_deleted(row.q) && has_key("q");
         let mut unexpected = actual;

@@ -126,8 +126,8 @@ pub struct RunningChange {
 }
 
 impl RunningChange {
-    /// Lets the change run until it has made `count` commits and is held before the next one, has ended, or has made no
-    /// commit for the time `quiet`.
+    /// Lets the change run until it has made `count` commits and is held before the next one, has ended, or
+    /// has made no commit for the time `quiet`.
     pub async fn run_until(&mut self, count: usize, quiet: Duration) -> Result<()> {
         while let Some(commits) = self.commits.as_mut().filter(|_| self.result.is_none()) {
             if self.held.is_some() {

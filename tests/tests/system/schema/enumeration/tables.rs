@@ -8,7 +8,8 @@
 //! | `other` | A table that can be exchanged with the partition `p1` |
 //! | `feed` | Its trigger inserts into `t` |
 //!
-//! Row `i` of `t` starts with `n = 100`, the parents `p = i` and `q = 100 + i`, and `i` in `tag`, `code` and `serial`.
+//! Row `i` of `t` starts with `n = 100`, the parents `p = i` and `q = 100 + i`, and `i` in `tag`, `code` and
+//! `serial`.
 
 use std::ops::RangeInclusive;
 

@@ -167,7 +167,8 @@ async fn alter(client: &mut SoakClient, table: &str, create_table: &str, clauses
             let is_expected = match code {
                 // Timed out or cancelled.
                 1205 | 1317 | 8214 => true,
-                // The victim of a deadlock with another change, or its server has stalled and lost its metadata locks.
+                // The victim of a deadlock with another change, or its server has stalled and lost its
+                // metadata locks.
                 1213 => true,
                 1062 => message.contains(".ud'"),
                 1452 => clauses.contains("FOREIGN KEY"),

@@ -55,7 +55,8 @@ fn cells(row: Row) -> Vec<String> {
     row.unwrap().into_iter().map(to_text).collect()
 }
 
-/// A session. Its methods fail if the connection does; an error from the server is a part of the [`Response`].
+/// A session. Its methods fail if the connection does; an error from the server is a part of the
+/// [`Response`].
 pub struct Client {
     conn: Conn,
     /// The statements that were prepared through the binary protocol, with their texts.

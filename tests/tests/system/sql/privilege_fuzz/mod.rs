@@ -1,9 +1,9 @@
-//! The privilege fuzzer: an account with random grants runs random statements on three nodes, while root changes
-//! grants, definitions and rows. The account must never see a secret that it could not read, change a protected
-//! object, or gain a privilege.
+//! The privilege fuzzer: an account with random grants runs random statements on three nodes, while root
+//! changes grants, definitions and rows. The account must never see a secret that it could not read, change a
+//! protected object, or gain a privilege.
 //!
-//! `setup.txt` starts a round, and `steps.txt` is the grammar of its steps. Whenever root or the account has had
-//! a turn, root reads the [state] of the cluster, which the [oracle] compares with the previous one.
+//! `setup.txt` starts a round, and `steps.txt` is the grammar of its steps. Whenever root or the account has
+//! had a turn, root reads the [state] of the cluster, which the [oracle] compares with the previous one.
 
 mod client;
 mod generator;
@@ -28,7 +28,8 @@ const ACCOUNT: &str = "u";
 /// The databases whose objects hold secrets. The account's own databases are not observed.
 const PROTECTED_DATABASES: [&str; 2] = ["a", "b"];
 
-/// Runs the round of `PRIVILEGE_FUZZ_SEED`, and then those of the following seeds for `PRIVILEGE_FUZZ_SECONDS`.
+/// Runs the round of `PRIVILEGE_FUZZ_SEED`, and then those of the following seeds for
+/// `PRIVILEGE_FUZZ_SECONDS`.
 #[tokio::test]
 async fn account_does_only_what_it_was_granted() -> Result<()> {
     let nodes = BalancedCluster::start("[sql]\nbackup-dir = '/'\n")?;

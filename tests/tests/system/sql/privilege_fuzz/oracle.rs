@@ -1,6 +1,6 @@
-//! Decides what the account may see and change. The oracle checks effects, not statements, and knows nothing of
-//! the server's rule for the past: a secret is *disclosed* once it has been in a place that the account could read
-//! at that moment, and the account may see only disclosed secrets, by whatever means.
+//! Decides what the account may see and change. The oracle checks effects, not statements, and knows nothing
+//! of the server's rule for the past: a secret is *disclosed* once it has been in a place that the account
+//! could read at that moment, and the account may see only disclosed secrets, by whatever means.
 //!
 //! The rules are upper bounds. They do not notice a statement that is refused although it should be allowed.
 

@@ -15,7 +15,8 @@ const STATEMENT_KINDS_MIN: usize = 25;
 /// A run in which the oracle notices fewer kinds of allowed effects has tested too little.
 const EFFECT_KINDS_MIN: usize = 5;
 
-/// Returns the name of a statement's variant in the syntax tree. For a family such as SHOW, the member's follows.
+/// Returns the name of a statement's variant in the syntax tree. For a family such as SHOW, the member's
+/// follows.
 pub fn statement_kind(sql: &str) -> String {
     let Ok(parsed) = parse_one(sql.as_bytes(), ParseOptions::default()) else {
         return "Invalid".to_owned();

@@ -81,7 +81,8 @@ pub struct Object {
     pub name: String,
 }
 
-/// The rows of a table or view by their first column, which no statement updates. A row maps columns to values.
+/// The rows of a table or view by their first column, which no statement updates. A row maps columns to
+/// values.
 pub type Rows = BTreeMap<String, BTreeMap<String, String>>;
 
 /// Everything that the oracle knows about one moment.
@@ -91,8 +92,8 @@ pub struct State {
     pub grants: Grants,
     pub definitions: BTreeMap<Object, String>,
     pub tables: BTreeMap<Scope, Rows>,
-    /// The tables and keys of the rows that row expiry would delete. Its jobs are off, because a later deletion
-    /// could not be attributed to a step.
+    /// The tables and keys of the rows that row expiry would delete. Its jobs are off, because a later
+    /// deletion could not be attributed to a step.
     pub expired_rows: BTreeSet<(Scope, String)>,
     /// The rows of the views that run with root's privileges.
     pub views: BTreeMap<Scope, Rows>,

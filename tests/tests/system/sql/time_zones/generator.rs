@@ -1,9 +1,10 @@
-//! Random schema changes, writes and queries under random time zones, character sets, collations and SQL modes.
-//! `generator.txt` has their grammar.
+//! Random schema changes, writes and queries under random time zones, character sets, collations and SQL
+//! modes. `generator.txt` has their grammar.
 //!
-//! The table `t` has indexes and partitions. Each of its statements runs with other settings, on one of two servers whose
-//! processes have other time zones than the cluster. Its twin `plain` has neither. It is changed with default settings, and
-//! read by a scan without pushdown. The sessions of `plain` name their time zone where those of `t` have `SYSTEM`.
+//! The table `t` has indexes and partitions. Each of its statements runs with other settings, on one of two
+//! servers whose processes have other time zones than the cluster. Its twin `plain` has neither. It is
+//! changed with default settings, and read by a scan without pushdown. The sessions of `plain` name their
+//! time zone where those of `t` have `SYSTEM`.
 //!
 //! After each change, the tables must have the same rows, queries must give the same results on both, and
 //! `ADMIN CHECK TABLE` must pass.

@@ -1,4 +1,5 @@
-//! The cluster's `SYSTEM` time zone, and the independence of stored values from the settings of sessions and processes.
+//! The cluster's `SYSTEM` time zone, and the independence of stored values from the settings of sessions and
+//! processes.
 
 mod generator;
 
@@ -59,8 +60,8 @@ fn start(process: &mut ServerProcess, environment: &[(&str, &str)]) -> Result<()
     wait_until("the server answers", || sql(process.port, "DO 1").map(|_| true))
 }
 
-/// Checks that a server shows `name` as the system zone, and that everything which converts times takes 10:00 UTC on
-/// 2020-06-01 for `local`.
+/// Checks that a server shows `name` as the system zone, and that everything which converts times takes 10:00
+/// UTC on 2020-06-01 for `local`.
 fn expect_zone(port: u16, name: &str, local: &str) -> Result<()> {
     let time = format!("2020-06-01 {local}:00");
     let printed = sql(

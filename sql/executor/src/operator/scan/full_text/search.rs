@@ -1,5 +1,5 @@
-//! The reads of a full-text search: postings, the rows that phrases and query expansion need, and the row count.
-//! `rutile_expr::fulltext` computes the result from them.
+//! The reads of a full-text search: postings, the rows that phrases and query expansion need, and the row
+//! count. `rutile_expr::fulltext` computes the result from them.
 
 use std::sync::Arc;
 

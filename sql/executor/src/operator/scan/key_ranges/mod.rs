@@ -381,8 +381,8 @@ fn ranges(
     Ok(ranges.filter(|range| range.end.is_empty() || range.start < range.end).collect())
 }
 
-/// Returns the sorted, disjoint intervals of keys that start with `prefix` and satisfy the conditions on their
-/// leading `columns`.
+/// Returns the sorted, disjoint intervals of keys that start with `prefix` and satisfy the conditions on
+/// their leading `columns`.
 fn key_intervals(
     prefix: Vec<u8>,
     parts: &[RangeColumn<'_>],
@@ -457,8 +457,8 @@ impl Suffixes {
     }
 }
 
-/// Returns the sorted, disjoint ranges for explicit values of the leading columns. A value that equals several
-/// values of its column ends its key.
+/// Returns the sorted, disjoint ranges for explicit values of the leading columns. A value that equals
+/// several values of its column ends its key.
 fn prefix_ranges(
     prefix: &[u8],
     parts: &[RangeColumn<'_>],
@@ -671,7 +671,8 @@ impl RangeColumn<'_> {
         Ok(if interval.is_empty() { Vec::new() } else { vec![interval] })
     }
 
-    /// Returns the interval of values that start with the literal prefix of the pattern that is made from `value`.
+    /// Returns the interval of values that start with the literal prefix of the pattern that is made from
+    /// `value`.
     fn starting_with(
         &self,
         value: &Expr,

@@ -1,5 +1,5 @@
-//! Index condition pushdown for locking reads: an entry that fails the conditions on the index's own columns is
-//! rejected before its row is locked, as in MySQL.
+//! Index condition pushdown for locking reads: an entry that fails the conditions on the index's own columns
+//! is rejected before its row is locked, as in MySQL.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ pub(super) enum EntryFilter {
 }
 
 impl EntryFilter {
-    /// Splits the filter of a lookup with this output schema into the conditions on entries, if any, and the rest.
+    /// Splits the filter of a lookup with this output schema into the conditions on entries, if any, and the
+    /// rest.
     ///
     /// # Errors
     ///

@@ -54,8 +54,8 @@ pub(crate) fn key_options(
     LockOptions { wait, shared, absent, return_values, before_statement: true }
 }
 
-/// Opens a scan node as a locking read. Returns `None` for any other node, for a scan that reads a snapshot, and
-/// for a point get that locks its row itself.
+/// Opens a scan node as a locking read. Returns `None` for any other node, for a scan that reads a snapshot,
+/// and for a point get that locks its row itself.
 ///
 /// # Errors
 ///
@@ -85,8 +85,8 @@ pub(crate) fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<Option<RowS
     Ok(Some(batches.boxed()))
 }
 
-/// Merges the rows of several partitions in key order. As in MySQL, a LIMIT leaves one more row locked in each
-/// partition.
+/// Merges the rows of several partitions in key order. As in MySQL, a LIMIT leaves one more row locked in
+/// each partition.
 struct PartitionMerge {
     /// Each partition's reader, and its unreturned rows with their keys.
     partitions: Vec<(LockingReader, VecDeque<(Bytes, RecordBatch)>)>,

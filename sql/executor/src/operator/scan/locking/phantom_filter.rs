@@ -1,7 +1,8 @@
-//! The filter with which a commit on TiKV tells whether a row that was inserted into a scanned range is a phantom.
+//! The filter with which a commit on TiKV tells whether a row that was inserted into a scanned range is a
+//! phantom.
 //!
-//! It outlives its statement, so it is kept as a coprocessor plan, which includes the parameters and the session's
-//! settings.
+//! It outlives its statement, so it is kept as a coprocessor plan, which includes the parameters and the
+//! session's settings.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The locking reader: locks and reads a page of keys, filters its rows, and releases the locks it did not need.
+//! The locking reader: locks and reads a page of keys, filters its rows, and releases the locks it did not
+//! need.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -59,7 +60,8 @@ pub(crate) struct LockingReader {
     desc: bool,
     retention: Retention,
     searches: VecDeque<Search>,
-    /// Whether a page may consist of several ranges. It is cleared once such a page has had to release anything.
+    /// Whether a page may consist of several ranges. It is cleared once such a page has had to release
+    /// anything.
     combines_ranges: bool,
     /// The number of rows that may still be returned, or `usize::MAX`.
     remaining: usize,
@@ -99,7 +101,8 @@ struct Counts {
 #[derive(Default)]
 struct Page {
     index: Option<Arc<IndexInfo>>,
-    /// Whether the keys come from the scanner of the first search, rather than from searches that it has removed.
+    /// Whether the keys come from the scanner of the first search, rather than from searches that it has
+    /// removed.
     is_scanned: bool,
     /// The locks of a page that consists of several whole ranges.
     ranges: Option<Box<LockedRanges>>,
@@ -148,8 +151,8 @@ impl Entry {
 }
 
 impl LockingReader {
-    /// Returns the reader of a locking scan node, or one for each partition if their rows must be merged in key
-    /// order. Returns `None` for any other node.
+    /// Returns the reader of a locking scan node, or one for each partition if their rows must be merged in
+    /// key order. Returns `None` for any other node.
     ///
     /// # Errors
     ///
@@ -305,8 +308,8 @@ impl LockingReader {
         self.page.is_scanned || self.page.ranges.is_some() || self.page.entries.len() > 1
     }
 
-    /// Locks and returns the next rows that pass the filter: at least one and at most `rows_max`. Returns `None`
-    /// at the end.
+    /// Locks and returns the next rows that pass the filter: at least one and at most `rows_max`. Returns
+    /// `None` at the end.
     ///
     /// # Errors
     ///
@@ -441,8 +444,8 @@ impl LockingReader {
         Ok(())
     }
 
-    /// Locks and reads the ranges of the next searches at once, if there are several, they are short, and none has to
-    /// wait. Otherwise it leaves nothing locked.
+    /// Locks and reads the ranges of the next searches at once, if there are several, they are short, and
+    /// none has to wait. Otherwise it leaves nothing locked.
     async fn try_lock_ranges(
         &mut self,
         txn: &Transaction,
@@ -466,8 +469,8 @@ impl LockingReader {
         Ok(Some(Page { index: index.cloned(), ranges: Some(Box::new(locked)), entries, ..Page::default() }))
     }
 
-    /// Locks the leading keys that are available at once. Returns nothing if the caller should wait for the first,
-    /// which it may do at once unless the page `is_ahead` or may release the key again.
+    /// Locks the leading keys that are available at once. Returns nothing if the caller should wait for the
+    /// first, which it may do at once unless the page `is_ahead` or may release the key again.
     async fn lock_without_waiting(
         &self,
         txn: &Transaction,
@@ -565,9 +568,9 @@ impl LockingReader {
         Ok(entries)
     }
 
-    /// Locks and reads the rows of the page's index entries. The page ends before a row that would have to wait.
-    /// If the first row of the page is locked, the reader releases the later entries and then waits for that
-    /// row.
+    /// Locks and reads the rows of the page's index entries. The page ends before a row that would have to
+    /// wait. If the first row of the page is locked, the reader releases the later entries and then waits for
+    /// that row.
     async fn lock_rows(&mut self, txn: &Transaction) -> Result<()> {
         let needs_rows = self.page.index.is_some() && (self.covering.is_none() || self.clause.exclusive);
         if !needs_rows && self.seen.is_none() {
@@ -637,8 +640,8 @@ impl LockingReader {
         Ok(())
     }
 
-    /// Returns the positions and row keys of the entries that refer to a row not examined before, and removes the
-    /// rows of the others.
+    /// Returns the positions and row keys of the entries that refer to a row not examined before, and removes
+    /// the rows of the others.
     fn find_row_keys(&mut self) -> Result<(Vec<usize>, Vec<Bytes>)> {
         let mut positions = Vec::new();
         let mut keys = Vec::new();
@@ -726,8 +729,8 @@ impl LockingReader {
         Ok(())
     }
 
-    /// Releases the page's locks except those of the rows that were returned or waited for, and of the index entries
-    /// whose rows were skipped.
+    /// Releases the page's locks except those of the rows that were returned or waited for, and of the index
+    /// entries whose rows were skipped.
     async fn release_rejected(&mut self, page: &Page) -> Result<()> {
         let mut kept = Vec::with_capacity(page.matches.len());
         let mut locks = Vec::new();
@@ -796,8 +799,8 @@ impl LockingReader {
     }
 }
 
-/// Returns whether the stored row `value` does not have the index entry that led to it, as may happen after the lock on
-/// that entry was lost.
+/// Returns whether the stored row `value` does not have the index entry that led to it, as may happen after
+/// the lock on that entry was lost.
 fn is_stale(
     table: &TableInfo,
     index: &IndexInfo,
@@ -815,8 +818,8 @@ fn is_stale(
     Ok(entry_keys(table, index, &row, &handle)?.all(|(key, _)| key[PREFIX_LEN..] != entry.key[PREFIX_LEN..]))
 }
 
-/// Locks the only key of a page. As in InnoDB, a lock that was waited for is not released before the transaction
-/// ends, so it is not reported as acquired.
+/// Locks the only key of a page. As in InnoDB, a lock that was waited for is not released before the
+/// transaction ends, so it is not reported as acquired.
 async fn wait_for(txn: &Transaction, key: &Bytes, options: LockOptions) -> Result<Vec<LockedValue>> {
     let mut locked = txn.locker().lock_keys(vec![key.clone()], options).await?;
     locked.iter_mut().for_each(|locked| locked.acquired = false);

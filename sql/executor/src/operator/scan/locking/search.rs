@@ -55,7 +55,8 @@ impl Search {
     }
 }
 
-/// Returns up to `count` ranges of the first searches, as long as they ascend in one index and have not been started.
+/// Returns up to `count` ranges of the first searches, as long as they ascend in one index and have not been
+/// started.
 pub(super) fn leading_ranges(searches: &VecDeque<Search>, count: usize) -> Vec<KeyRange> {
     let index_id = |search: &Search| search.index.as_ref().map(|index| index.id);
     let mut ranges: Vec<KeyRange> = Vec::new();

@@ -1,8 +1,8 @@
 //! Semi-consistent reads in joins.
 //!
-//! If a multi-table UPDATE under READ COMMITTED finds a row of its first table locked, MySQL passes the committed
-//! version through the whole join, which locks the rows of the other tables. Only then does it discard the result
-//! and wait for the row.
+//! If a multi-table UPDATE under READ COMMITTED finds a row of its first table locked, MySQL passes the
+//! committed version through the whole join, which locks the rows of the other tables. Only then does it
+//! discard the result and wait for the row.
 
 use arrow::record_batch::RecordBatch;
 use futures::TryStreamExt;
