@@ -122,10 +122,12 @@ pub(super) fn merge_batch_rows(sample: &[RecordBatch], memory: &MemoryTracker) -
 
 /// Splits batches to at most `bytes_max` bytes each where the row size allows, because a sort must hold
 /// several at once.
+///
+/// A batch is charged for all buffers that it retains. Even a batch of one short row is therefore copied if it
+/// points into a coprocessor page of 4 MiB.
 fn split_batches(rows: RowStream, bytes_max: usize) -> RowStream {
     let split = move |batch: RecordBatch| {
-        let slice_count =
-            batch.get_array_memory_size().div_ceil(bytes_max.max(1)).clamp(1, batch.num_rows().max(1));
+        let slice_count = batch.get_array_memory_size().div_ceil(bytes_max.max(1)).max(1);
         let batch_rows = batch.num_rows();
         let step = batch_rows.div_ceil(slice_count).max(1);
         let slice = move |from: usize| {
@@ -184,6 +186,19 @@ mod tests {
     use rutile_base::MemoryBudget;
 
     use super::*;
+
+    #[tokio::test]
+    async fn short_batches_do_not_retain_their_page() {
+        const BYTES_MAX: usize = 100_000;
+        let text: ArrayRef = Arc::new(StringArray::from(vec!["x".repeat(100); 40_000]));
+        let page = RecordBatch::try_from_iter([("text", text)]).unwrap();
+        for rows in [0, 1, 2, 3, 100, 4096] {
+            let input = futures::stream::iter([Ok(page.slice(7, rows))]).boxed();
+            let batches: Vec<RecordBatch> = split_batches(input, BYTES_MAX).try_collect().await.unwrap();
+            assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), rows);
+            assert!(batches.iter().all(|batch| batch.get_array_memory_size() <= BYTES_MAX), "{rows} rows");
+        }
+    }
 
     #[tokio::test]
     async fn merge_of_wide_rows_stays_near_the_minimum_share() {
