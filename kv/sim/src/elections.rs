@@ -11,9 +11,8 @@ use rutile_kv_raftstore::{Modify, RaftKv, WriteData};
 use rutile_proto::ids::StoreId;
 use rutile_proto::raft_serverpb::RaftMessage;
 
-use super::clients::register_key;
 use super::net::{Packet, endpoints};
-use super::world::{MS, World};
+use super::world::{MS, World, register_key};
 use crate::raft_tests::{replayable, seeds};
 
 /// The node that leads the only region at the start of a scenario.

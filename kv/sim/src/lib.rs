@@ -13,9 +13,7 @@
 #![cfg(test)]
 
 mod check;
-mod clients;
 mod clock;
-mod disk;
 mod elections;
 mod faults;
 mod net;

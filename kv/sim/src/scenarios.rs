@@ -15,8 +15,7 @@ use rutile_proto::kvrpcpb::Context;
 use rutile_proto::metapb::{self, PeerRole};
 use rutile_proto::raft_serverpb::RaftMessage;
 
-use super::clients::register_key;
-use super::world::{MS, World};
+use super::world::{MS, World, register_key};
 
 /// Registers in the left and right halves of the key space.
 const LEFT: usize = 50;

@@ -185,8 +185,8 @@ fn cycles(mut graph: ImportGraph) -> ImportGraph {
 
 #[test]
 fn top_level_modules_have_no_import_cycles() {
-    let cycles_by_crate =
-        LAYERS.iter().map(|(dir, _)| (dir, cycles(import_graph(&root().join(dir).join("src")))));
+    let crates = LAYERS.iter().map(|(dir, _)| *dir).chain(TEST_CRATES);
+    let cycles_by_crate = crates.map(|dir| (dir, cycles(import_graph(&root().join(dir).join("src")))));
     let cycles_by_crate: Vec<_> = cycles_by_crate.filter(|(_, cycles)| !cycles.is_empty()).collect();
     assert!(cycles_by_crate.is_empty(), "import cycles: {cycles_by_crate:?}");
 }

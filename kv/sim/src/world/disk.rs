@@ -7,12 +7,12 @@ use rand::{Rng, SeedableRng};
 use rutile_kv_engine::{LossyFs, RaftLog};
 use rutile_proto::ids::RegionId;
 
-use super::world::World;
+use super::World;
 
 /// A dummy Raft log used to evict raft-engine's block cache. raft-engine caches the last block read by each
 /// thread, keyed by file position. Here a single thread runs all stores, across restarts, and their files
 /// have the same names.
-pub(super) struct BlockCacheEvictor {
+pub(crate) struct BlockCacheEvictor {
     log: RaftLog,
     _dir: tempfile::TempDir,
 }
@@ -21,7 +21,7 @@ impl BlockCacheEvictor {
     /// Offset of the dummy block, chosen so that no store's log has a block there.
     const DUMMY_OFFSET_BYTES: usize = 1 << 20;
 
-    pub(super) fn new(config: &rutile_kv_engine::config::RaftLogConfig) -> Self {
+    pub(crate) fn new(config: &rutile_kv_engine::config::RaftLogConfig) -> Self {
         let dir = temporary_dir();
         let log = RaftLog::open(dir.path(), config).expect("a log opens");
         for (index, size) in [(1, Self::DUMMY_OFFSET_BYTES), (2, 1)] {
@@ -37,19 +37,19 @@ impl BlockCacheEvictor {
     }
 
     /// Evicts any store's block from this thread's cache.
-    pub(super) fn evict(&self) {
+    pub(crate) fn evict(&self) {
         self.log.entry(RegionId(1), 2).expect("the log can be read");
     }
 }
 
-pub(super) fn temporary_dir() -> tempfile::TempDir {
+pub(crate) fn temporary_dir() -> tempfile::TempDir {
     let memory = std::path::Path::new("/dev/shm");
     let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
     dir.expect("a temporary directory")
 }
 
 impl World {
-    pub(super) fn power_off(&mut self, fs: &LossyFs) {
+    pub(crate) fn power_off(&mut self, fs: &LossyFs) {
         let rng = &mut self.rng;
         fs.crash(|n| match rng.random_range(0..3) {
             0 => 0,

@@ -1,5 +1,8 @@
 //! The simulated cluster: its stores and clients, and the scheduler that orders their steps.
 
+mod clients;
+mod disk;
+
 use std::collections::BTreeMap;
 use std::collections::hash_map::DefaultHasher;
 use std::future::Future;
@@ -27,8 +30,9 @@ use rutile_linear::Op;
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb;
 
-use super::clients::{OpOutcome, PendingOp, REGISTERS, REGISTERS_MAX, SimFuture, register_key};
-use super::disk::{BlockCacheEvictor, temporary_dir};
+pub(crate) use self::clients::register_key;
+use self::clients::{OpOutcome, PendingOp, REGISTERS, REGISTERS_MAX, SimFuture};
+use self::disk::{BlockCacheEvictor, temporary_dir};
 use super::net::{SimNetwork, SimOutbox, SimTransport, endpoints};
 use super::pd::SimPd;
 use super::process::Process;

@@ -11,46 +11,46 @@ use rutile_kv_engine::Cf;
 use rutile_kv_raftstore::{Modify, RaftKv, WriteData};
 use rutile_linear::{NEVER, OPS_MAX, Op, OpKind};
 
-use super::world::{MS, World};
+use super::{MS, World};
 
-pub(super) type SimFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub(crate) type SimFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Simulated time after which a client abandons an operation.
 const OPERATION_TIMEOUT: u64 = 400 * MS;
 
 /// Registers in use at a time.
-pub(super) const REGISTERS: usize = 8;
+pub(crate) const REGISTERS: usize = 8;
 
 /// Maximum number of operations per register, leaving room for a final read.
-pub(super) const OPS_PER_REGISTER: usize = OPS_MAX - 8;
+pub(crate) const OPS_PER_REGISTER: usize = OPS_MAX - 8;
 
 /// The outcome of a client operation.
-pub(super) enum OpOutcome {
+pub(crate) enum OpOutcome {
     Done(u64),
     /// The operation will never take effect.
     Rejected,
     Unknown,
 }
 
-pub(super) struct PendingOp {
-    pub(super) register: usize,
-    pub(super) write: Option<u64>,
-    pub(super) node: usize,
-    pub(super) start: u64,
-    pub(super) deadline: u64,
-    pub(super) task: SimFuture<OpOutcome>,
+pub(crate) struct PendingOp {
+    pub(crate) register: usize,
+    pub(crate) write: Option<u64>,
+    pub(crate) node: usize,
+    pub(crate) start: u64,
+    pub(crate) deadline: u64,
+    pub(crate) task: SimFuture<OpOutcome>,
 }
 
 /// Returns the key of a register.
-pub(super) fn register_key(register: usize) -> Bytes {
+pub(crate) fn register_key(register: usize) -> Bytes {
     format!("k{register:03}").into_bytes().into()
 }
 
 /// Maximum number of registers in a simulation.
-pub(super) const REGISTERS_MAX: usize = 200;
+pub(crate) const REGISTERS_MAX: usize = 200;
 
 impl World {
-    pub(super) fn poll_all(&mut self) {
+    pub(crate) fn poll_all(&mut self) {
         let mut context = Context::from_waker(futures::task::noop_waker_ref());
         let mut tasks = std::mem::take(&mut self.admin);
         tasks.retain_mut(|(i, _, task)| {
@@ -87,7 +87,7 @@ impl World {
         self.stamp
     }
 
-    pub(super) fn finish(&mut self, register: usize, write: Option<u64>, start: u64, outcome: &OpOutcome) {
+    pub(crate) fn finish(&mut self, register: usize, write: Option<u64>, start: u64, outcome: &OpOutcome) {
         let now = self.next_stamp();
         let (kind, end) = match (write, outcome) {
             (Some(value), OpOutcome::Done(_)) => (OpKind::Write(value), now),
@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Starts a client operation, usually on the leader and sometimes on a random store.
-    pub(super) fn start_operation(&mut self) {
+    pub(crate) fn start_operation(&mut self) {
         let running = self.running();
         if running.is_empty() || self.registers.is_empty() {
             return;
@@ -173,7 +173,7 @@ impl World {
     }
 
     /// Sends a read or a write to a node, and runs until no operation on the register is pending.
-    pub(super) fn run_operation(&mut self, node: usize, register: usize, write: Option<u64>) {
+    pub(crate) fn run_operation(&mut self, node: usize, register: usize, write: Option<u64>) {
         let task = self.task(node, register, write, false);
         let start = self.next_stamp();
         let deadline = self.now + OPERATION_TIMEOUT;
@@ -184,7 +184,7 @@ impl World {
     }
 
     /// Performs the final read of a register.
-    pub(super) fn final_read(&mut self, register: usize) {
+    pub(crate) fn final_read(&mut self, register: usize) {
         let deadline = self.now + 20_000 * MS;
         loop {
             assert!(self.now < deadline, "register {register} cannot be read");
@@ -201,7 +201,7 @@ impl World {
     }
 
     /// Returns whether any client or admin operation is pending.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         !self.pending.is_empty() || !self.admin.is_empty()
     }
 }
