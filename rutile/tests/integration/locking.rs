@@ -440,11 +440,12 @@ async fn key_that_was_locked_for_a_write_can_still_be_read() {
     for (name, client) in protocols(&playground).await {
         let keys = six_rows(&client, name).await;
         let txn = begin(&client).await;
+        let before_writes = txn.savepoint();
         for key in &keys[..3] {
             txn.put(key.clone(), "undone").unwrap();
         }
         txn.locker().lock_writes(LockWait::NoWait).await.unwrap();
-        txn.undo_writes();
+        txn.rollback_to(before_writes);
         let options = LockOptions { return_values: true, ..no_wait() };
         let found = txn.locker().lock_keys(vec![keys[1].clone()], options).await.unwrap();
         assert_eq!(found[0].value.as_deref(), Some(&b"old"[..]), "{name}");

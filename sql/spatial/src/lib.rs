@@ -25,7 +25,7 @@ mod wkb;
 
 pub use cast::cast;
 pub use error::{Error, Result};
-pub use geo::{self, Coord, Rect};
+pub use geo::{Coord, Rect};
 pub use geometry_type::GeometryType;
 pub use shape::{NESTING_DEPTH_MAX, Shape};
 pub use srs::Srs;

@@ -277,12 +277,6 @@ impl Transaction {
         self.context().state().rollback_to(savepoint.0);
     }
 
-    /// Undoes all writes. Locks are retained. If the writes take effect by other means, use
-    /// [`Locker::hand_over_writes`] instead.
-    pub fn undo_writes(&self) {
-        self.rollback_to(Savepoint(0));
-    }
-
     /// Returns whether anything was written.
     #[must_use]
     pub fn is_dirty(&self) -> bool {

@@ -116,9 +116,9 @@ impl Globe {
 
 #[cfg(test)]
 mod tests {
+    use geo::{Destination, Geodesic, Point};
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
-    use rutile_spatial::geo::{Destination, Geodesic, Point};
 
     use super::*;
 
