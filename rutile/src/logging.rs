@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 /// Maximum time that a panicking thread waits for its message to be written.
 const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Initializes logging. `level` is a level or a filter such as `info,rutile_kv=debug`. `RUTILE_LOG` overrides
+/// Initializes logging. `level` is a level or a filter such as `info,rutile_pd=debug`. `RUTILE_LOG` overrides
 /// it.
 ///
 /// # Errors

@@ -93,7 +93,8 @@ fn machines<'a>(topology: &'a Topology, servers: &'a Servers) -> BTreeMap<&'a st
         );
     }
     for Store { store, status } in &topology.stores {
-        let [used, free] = [status.used_bytes, status.available_bytes];
+        let used = status.used_bytes;
+        let free = status.available_bytes;
         let state = html! {
             span.chip.(if store.state_name == "Up" { "well" } else { "problem" }) { (store.state_name) }
             p { "Leader of " (status.leader_count) " of " (status.region_count) " regions" }

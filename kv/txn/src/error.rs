@@ -100,7 +100,7 @@ impl From<errorpb::Error> for Error {
     }
 }
 
-/// A command reads before it proposes, so another replica can safely repeat one whose read has failed.
+/// A command reads before it proposes, so another replica can safely repeat a command whose read has failed.
 impl From<rutile_kv_engine::Error> for Error {
     fn from(e: rutile_kv_engine::Error) -> Self {
         Error::Region(Box::new(region_error::from_engine(&e)))

@@ -92,7 +92,7 @@ pub struct CommonArgs {
     /// Print the configuration, including defaults, and exit.
     #[arg(long)]
     pub print_config: bool,
-    /// error, warn, info, debug, trace, or a filter like info,rutile_kv=debug.
+    /// error, warn, info, debug, trace, or a filter like info,rutile_pd=debug.
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
     /// Memory of the whole process. Defaults to the size of the machine or container.

@@ -2,8 +2,10 @@
 //! snapshot of it.
 //!
 //! [`Catalog`] commits schema changes and follows the changes of other servers, for which it uses the
-//! registry, the leases and the metadata locks of `rutile-cluster`. The other modules deal with the history
-//! of the schema: past versions, the recycle bin, and the deletion of dropped data.
+//! registry, the leases and the metadata locks of `rutile-cluster`. Most other modules deal with the history
+//! of the schema: past versions, the recycle bin, and the deletion of dropped data. [`auto_id`] and
+//! [`short_uuid`] allocate values from counters that are stored beside the schema, and [`estimate`] estimates
+//! the sizes of tables.
 
 pub mod auto_id;
 pub mod change_cursor;

@@ -2,8 +2,8 @@
 //!
 //! Every pair of a server and a task has a pseudorandom weight, and the task goes to the server with the
 //! highest. Servers that see the same registry therefore agree without a message. A server that leaves gives
-//! up only its own tasks, and one that joins takes an equal share on average, without moving any between the
-//! others.
+//! up only its own tasks, and a server that joins takes an equal share on average, without moving tasks
+//! between the other servers.
 //!
 //! An assignment is not a lock. Two servers can both run a task, so each task is fenced or safe to repeat.
 //! The weights must not change between releases, or a task could have no server during a rolling upgrade.

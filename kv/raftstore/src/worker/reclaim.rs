@@ -16,8 +16,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after a compaction that ran out of space.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Time for which a compacted range is skipped, so that one with constant small deletions does not delay the
-/// others.
+/// Time for which a compacted range is skipped, so that a range with constant small deletions does not delay
+/// the other ranges.
 const COOLDOWN: Duration = Duration::from_secs(5);
 /// Time for which the disk must be full before all regions are compacted, once. That covers deletions from
 /// before the process started, and the versions that only the compaction filter drops.

@@ -116,7 +116,8 @@ impl History {
         let to = self.rng.random_range(from..=KEYS);
         let scheduler = &self.harness.scheduler;
         let engine = Context { not_fill_cache: true, ..Context::default() };
-        let [mut from_cache, mut from_engine] = [String::new(), String::new()];
+        let mut from_cache = String::new();
+        let mut from_engine = String::new();
         for (context, result) in [(Context::default(), &mut from_cache), (engine, &mut from_engine)] {
             let context = Some(context);
             let start = b(&key(from));

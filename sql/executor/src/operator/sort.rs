@@ -123,8 +123,8 @@ pub(super) fn merge_batch_rows(sample: &[RecordBatch], memory: &MemoryTracker) -
 /// Splits batches to at most `bytes_max` bytes each where the row size allows, because a sort must hold
 /// several at once.
 ///
-/// A batch is charged for all buffers that it retains. Even a batch of one short row is therefore copied if it
-/// points into a coprocessor page of 4 MiB.
+/// A batch is charged for all buffers that it retains. Even a batch of one short row is therefore copied if
+/// it points into a coprocessor page of 4 MiB.
 fn split_batches(rows: RowStream, bytes_max: usize) -> RowStream {
     let split = move |batch: RecordBatch| {
         let slice_count = batch.get_array_memory_size().div_ceil(bytes_max.max(1)).max(1);

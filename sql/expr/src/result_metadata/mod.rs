@@ -2,7 +2,7 @@
 //! reported to clients, and define the columns of views and of CREATE TABLE … SELECT.
 //!
 //! Metadata refines the type that an expression is evaluated in. It may name another type of the same family,
-//! such as TINYINT for a BIGINT, but never one whose values are written differently. Evaluation does not
+//! such as TINYINT for a BIGINT, but never a type whose values are written differently. Evaluation does not
 //! depend on it.
 //!
 //! As in MySQL, the same value is described differently according to its [`Origin`]:

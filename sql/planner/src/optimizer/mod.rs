@@ -127,7 +127,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         mut properties,
         ..
     } = bound;
-    // The statement's own table is the only one that it uses, apart from the views above it.
+    // The statement uses only its own table, apart from the views above that table.
     let uses_one_table = uses.iter().filter(|used| used.table.view.is_none()).count() == 1;
     properties.addressed_by_key = uses_one_table
         && match &body {

@@ -172,7 +172,8 @@ pub enum InsertSource<P = PhysicalPlan> {
     Values(Vec<Vec<InsertValue>>),
     /// A query whose output columns match `InsertPlan::columns` one to one.
     Query(Box<P>),
-    /// LOAD DATA. The columns of its fields, then those of its SET clause, match `InsertPlan::columns`.
+    /// LOAD DATA. `InsertPlan::columns` has the columns of its fields, and then the columns of its SET
+    /// clause.
     File(Box<LoadSource>),
 }
 

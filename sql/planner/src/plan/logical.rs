@@ -127,7 +127,8 @@ pub struct LogicalCteRead {
     pub name: String,
     /// Position of each of `schema`'s columns in the CTE's output.
     pub positions: Vec<usize>,
-    /// The output columns. Each reference has its own column ids; the first one uses those of the CTE's plan.
+    /// The output columns. Each reference has its own column ids. The first reference uses the ids of the
+    /// CTE's plan.
     pub schema: SchemaRef,
     /// The outer query columns that the CTE depends on.
     pub outer_columns: Vec<Expr>,

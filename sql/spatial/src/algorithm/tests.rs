@@ -229,9 +229,8 @@ fn overlays_have_the_form_that_mysql_returns() {
 
 #[test]
 fn buffers_follow_their_strategies() {
-    let [flat, miter] = [buffer_strategy(b"end_flat", None), buffer_strategy(b"join_miter", Some(5.0))];
-    let flat = flat.unwrap();
-    let miter = miter.unwrap();
+    let flat = buffer_strategy(b"end_flat", None).unwrap();
+    let miter = buffer_strategy(b"join_miter", Some(5.0)).unwrap();
     let corner = buffer(&wkt("LINESTRING(0 0,10 0,10 10)"), PLANE, 1.0, &[&flat, &miter]).unwrap();
     assert_eq!(text(corner), "POLYGON((9 1,0 1,0 -1,10 -1,11 -1,11 0,11 10,9 10,9 1))");
     assert_eq!(text(buffer(&wkt(SQUARE), PLANE, -1.0, &[]).unwrap()), "POLYGON((9 1,9 9,1 9,1 1,9 1))");

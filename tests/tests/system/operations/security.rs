@@ -98,7 +98,9 @@ fn relay_carries_tls_for_nodes_only() -> Result<()> {
     shell.run("rutile cert ca; rutile cert node node 127.0.0.1; rutile cert admin admin")?;
     let library = devices::build_library(shell.dir());
     let certs = shell.path("node");
-    let [first, relay, cut_off] = [Ports::free()?, Ports::free()?, Ports::free()?];
+    let first = Ports::free()?;
+    let relay = Ports::free()?;
+    let cut_off = Ports::free()?;
     let mut nodes = Vec::new();
     for (name, ports) in [("first", first), ("relay", relay), ("cut-off", cut_off)] {
         let mut args =

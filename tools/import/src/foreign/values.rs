@@ -275,7 +275,9 @@ impl ValueParser<'_> {
             // SQLite's shell writes control characters with `replace`, `char` and `unistr`.
             (b"replace", Some(b'(')) => {
                 self.offset += 1;
-                let [text, from, to] = [self.value()?, self.comma_value()?, self.comma_value()?];
+                let text = self.value()?;
+                let from = self.comma_value()?;
+                let to = self.comma_value()?;
                 let (ForeignValue::Text(text), ForeignValue::Text(from), ForeignValue::Text(to)) =
                     (text, from, to)
                 else {

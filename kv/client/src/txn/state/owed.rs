@@ -156,8 +156,9 @@ mod tests {
     const KEY: Bytes = Bytes::from_static(b"key");
     const OTHER_KEY: Bytes = Bytes::from_static(b"other");
 
-    /// Returns the debt after `shortcut` at five endings: a commit that writes [`KEY`], one that writes
-    /// another key, a large one that writes [`KEY`], one without writes, and a prepare that writes [`KEY`].
+    /// Returns the debt after `shortcut` at five endings: a commit that writes [`KEY`], a commit that writes
+    /// another key, a large commit that writes [`KEY`], a commit without writes, and a prepare that writes
+    /// [`KEY`].
     fn debts(mode: TxnMode, shortcut: impl Fn(&mut TxnState)) -> [Option<Debt>; 5] {
         let debt = |written: Option<Bytes>, is_large: bool, ending: Ending| {
             let mut state = TxnState::default();

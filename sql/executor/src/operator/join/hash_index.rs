@@ -12,7 +12,7 @@ use rutile_operators::error::from_datafusion;
 
 /// Maximum number of rows in a table that is searched without hashing.
 pub(super) const UNHASHED_ROWS_MAX: usize = 8;
-/// Upper bound on the memory of an index per row.
+/// Upper bound on the memory of a finished index per row.
 pub(super) const INDEX_BYTES_PER_ROW: usize = 24;
 /// The end of a chain of rows.
 pub(super) const END: u32 = u32::MAX;
