@@ -85,8 +85,11 @@ async fn six_rows(client: &Client, name: &str) -> Vec<Bytes> {
         client.split_region(&key(name, split_at)).await.unwrap();
     }
     write(client, optimistic(), &keys, "old").await.unwrap();
-    // A read waits until the secondary keys are committed.
-    client.snapshot(client.timestamp().await.unwrap()).batch_get(keys.clone()).await.unwrap();
+    // The commit removes its locks in the background. A lock request waits for that, whereas a snapshot would
+    // read through them.
+    let probe = begin(client).await;
+    probe.locker().lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
+    probe.rollback().await.unwrap();
     keys
 }
 
