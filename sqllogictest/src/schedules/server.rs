@@ -448,6 +448,16 @@ impl Server {
                 }
             }
         }
+        // While Rutile is granting one lock of a statement, it already lists the request for the next lock.
+        // That request has no place in its queue yet, so the session does not count as blocked.
+        for (session, request, _) in locks.iter().filter(|(.., status)| status == "PENDING") {
+            let awaited = Awaited::Metadata(request.clone());
+            if !waits.iter().any(|wait| wait.waiter == *session && wait.awaited == awaited) {
+                for wait in waits.iter_mut().filter(|wait| wait.waiter == *session) {
+                    wait.blocker = None;
+                }
+            }
+        }
         Ok(waits)
     }
 
