@@ -78,7 +78,11 @@ pub fn sql(port: u16, statements: &str) -> Result<String> {
         "--default-character-set=utf8mb4",
         &format!("-P{port}"),
     ];
-    Ok(tools::run(Command::new("mysql").args(options).args(["-e", statements]))?.trim_end().to_owned())
+    let mut client = Command::new("mysql");
+    client.args(options).args(["-e", statements]);
+    // The client does not verify the server, but would spend 80 ms on parsing the system's certificates.
+    client.env("SSL_CERT_FILE", "/dev/null");
+    Ok(tools::run(&mut client)?.trim_end().to_owned())
 }
 
 /// Creates the database `shop`. The script is not run with `source`, which would ignore errors.
