@@ -24,7 +24,7 @@ build-pgo: ## Build the self-contained dist/rutile with profile-guided optimizat
 
 ifeq ($(filter-out 0,$(QUICK)),)
 RUN_PROFILE := release
-FIRST_BUILD := 25 to 50 minutes on two cores, and 25 more if RocksDB has to be compiled. QUICK=1 builds a slow server sooner
+FIRST_BUILD := 40 to 50 minutes on two 2.0 GHz cores, and 25 more if RocksDB has to be compiled. QUICK=1 builds a slow server sooner
 else
 RUN_PROFILE := quick
 FIRST_BUILD := a third as long as without QUICK=1, about 17 minutes on two slow cores, and more if RocksDB has to be compiled
