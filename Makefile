@@ -4,13 +4,16 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
 export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench libraries build build-pgo run lint audit doc fmt check test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules valgrind bench bench-tpch soak dist
+.PHONY: setup setup-bench setup-instructions libraries build build-pgo run lint audit doc fmt check test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules valgrind bench bench-tpch soak dist
 
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
 
 setup-bench: ## Also install the packages that the benchmarks and the profile-guided build need.
 	@scripts/setup.sh bench
+
+setup-instructions: ## Install only the packages that building and counting instructions need.
+	@scripts/setup.sh instructions
 
 libraries: ## Use prebuilt RocksDB and Zstandard libraries if they are available.
 	@scripts/rocksdb.sh
@@ -92,7 +95,13 @@ valgrind: setup ## Run the tests of the modules with unsafe code under valgrind.
 # The benchmarks measure the executable of `make run`, and with PGO=1 also that of `make dist`.
 bench: $(if $(PGO),build-pgo)
 bench: export RUTILE_PGO_BIN ?= $(if $(PGO),$(CARGO_TARGET_DIR)/dist/rutile)
-bench: setup-bench ## Run benchmarks beside MySQL and MariaDB, and print one table. Options: BENCH, their names; PGO=1.
+# Counting instructions needs no other database server.
+ifeq ($(strip $(BENCH)),instructions)
+bench: setup-instructions
+else
+bench: setup-bench
+endif
+bench: ## Run benchmarks beside MySQL and MariaDB, and print one table. Options: BENCH, their names; PGO=1.
 	cargo build --release --locked --workspace --bin rutile $(if $(filter raw,$(BENCH)),--example raw-load)
 	bench/run.sh $(BENCH)
 

@@ -8,10 +8,12 @@
 # Each benchmark's script lists its options in its header, and lib.sh lists the common ones.
 set -euo pipefail
 here=$(dirname "$0")
+# Instruction counts add nothing to the table, so a run of them alone keeps the table of the last run.
+[ "$*" != instructions ] || exec "$here/instructions.sh"
 # shellcheck source=bench/lib.sh
 source "$here/lib.sh"
 default=(sysbench sysbench-cluster tpcc hot-row everyday)
-all=("${default[@]}" features programs fulltext spatial ddl clone encryption raw tpch vector migrate binlog rows operating large round-trips scale-out)
+all=("${default[@]}" features programs fulltext spatial ddl clone encryption raw tpch vector migrate binlog rows operating large round-trips scale-out instructions)
 table=$(dirname "$target")/bench.md
 
 if [ "${1:-}" = --publish ]; then

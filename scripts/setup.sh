@@ -1,14 +1,17 @@
 #!/usr/bin/env bash
 # Installs the build and test dependencies on Debian 12. With "run", installs only the build dependencies; with
-# "bench", also those of the benchmarks. The script is idempotent.
+# "bench", also those of the benchmarks. With "instructions", installs the build dependencies and those of
+# bench/instructions.sh, which include no database server. The script is idempotent.
 set -euo pipefail
+needs_servers=true
+case ${1:-} in run | instructions) needs_servers=false ;; esac
 venv="${RUTILE_VENV:-$HOME/.cache/rutile/venv}"
 sudo=""; [ "$(id -u)" = 0 ] || sudo=sudo
 
 packages=(build-essential clang libclang-dev pkg-config libzstd-dev mariadb-client)
-[ "${1:-}" = run ] || packages+=(python3-venv sysbench default-jdk-headless maven etcd-client iproute2 nftables haproxy
-  libmariadb-dev python3-dev ruby-activerecord ruby-mysql2 mariadb-server chromium fonts-dejavu-core curl openssl
-  prometheus valgrind)
+[ "${1:-}" = run ] || packages+=(python3-venv python3-dev libmariadb-dev valgrind)
+$needs_servers && packages+=(sysbench default-jdk-headless maven etcd-client iproute2 nftables haproxy
+  ruby-activerecord ruby-mysql2 mariadb-server chromium fonts-dejavu-core curl openssl prometheus)
 [ "${1:-}" = bench ] && packages+=(galera-4 rsync socat lsof etcd-server)
 missing=()
 for p in "${packages[@]}"; do
@@ -37,8 +40,10 @@ fi
 
 "$(dirname "$0")/rocksdb.sh"
 "$(dirname "$0")/zstd.sh"
-[ "${1:-}" = run ] || "$(dirname "$0")/mysql.sh" install
-[ "${1:-}" = run ] || RUTILE_MYSQL_VERSION=5.7.20 "$(dirname "$0")/mysql.sh" install
+if $needs_servers; then
+  "$(dirname "$0")/mysql.sh" install
+  RUTILE_MYSQL_VERSION=5.7.20 "$(dirname "$0")/mysql.sh" install
+fi
 
 requirements="$(dirname "$0")/../tests/clients/python/requirements.txt"
 stamp="$venv/.requirements"
