@@ -6,12 +6,13 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use rutile::cli::Cli;
+use rutile::memory::Mimalloc;
 use rutile::{error, memory, permissions, runtime};
-use rutile_base::memory::CountingAllocator;
+use rutile_base::memory::{CountingAllocator, ThreadCache};
 use rutile_base::{cpu, exit, supervisor};
 
 #[global_allocator]
-static ALLOCATOR: CountingAllocator<mimalloc::MiMalloc> = CountingAllocator(mimalloc::MiMalloc);
+static ALLOCATOR: CountingAllocator<ThreadCache<Mimalloc>> = CountingAllocator(ThreadCache(Mimalloc));
 
 /// Raises the soft limit on open files, which is often 1,024, to the hard limit. `rutile doctor` reports a
 /// low one.

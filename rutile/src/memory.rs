@@ -1,10 +1,12 @@
-//! The memory monitor: samples resident memory, publishes the [pressure](rutile_base::memory), trims the
-//! caches and returns freed memory to the operating system.
+//! The allocator, and the memory monitor. The monitor samples resident memory, publishes the
+//! [pressure](rutile_base::memory), trims the caches and returns freed memory to the operating system.
 #![allow(unsafe_code)]
 
+use std::alloc::{GlobalAlloc, Layout};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use mimalloc::MiMalloc;
 use rutile_base::memory::{self, MemoryBudget, Pressure, PressureState};
 use rutile_base::system_memory::resident_bytes;
 use rutile_base::{faults, supervisor};
@@ -25,6 +27,46 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 const HUGE_PAGES_LIMIT_BYTES_MIN: usize = (2 << 30) - (128 << 20);
 
 static IS_MONITORING: AtomicBool = AtomicBool::new(false);
+
+/// The allocator mimalloc. Unlike [`MiMalloc`], it requests an alignment only if `malloc` would not provide
+/// it anyway.
+#[derive(Default)]
+pub struct Mimalloc;
+
+/// The alignment of `malloc` for a block whose size is a multiple of it.
+const MALLOC_ALIGNMENT: usize = 16;
+
+// SAFETY: `mi_malloc` aligns a block to `MALLOC_ALIGNMENT` if its size is a multiple of that, and all
+// functions of mimalloc accept the block. The other calls are forwarded.
+unsafe impl GlobalAlloc for Mimalloc {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if layout.align() <= MALLOC_ALIGNMENT && layout.size().is_multiple_of(MALLOC_ALIGNMENT) {
+            // SAFETY: the function accepts any size.
+            return unsafe { libmimalloc_sys::mi_malloc(layout.size()).cast() };
+        }
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc_zeroed`.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`.
+        unsafe { MiMalloc.realloc(block, layout, new_size) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+}
 
 /// Starts the thread of the monitor. Until [`enable_monitor`] is called, it only purges memory that has been
 /// free for a while. On its own, the allocator purges only during allocations, so an idle process would
@@ -155,6 +197,18 @@ fn disable_huge_pages() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn blocks_have_their_alignment() {
+        for (size, alignment) in (1..2100).flat_map(|size| [8, 16, 128].map(|alignment| (size, alignment))) {
+            let layout = Layout::from_size_align(size, alignment).unwrap();
+            // SAFETY: the size is not zero, and each block is freed once.
+            for block in [(); 3].map(|()| unsafe { Mimalloc.alloc(layout) }) {
+                assert_eq!(block.addr() % alignment, 0, "{layout:?}");
+                unsafe { Mimalloc.dealloc(block, layout) };
+            }
+        }
+    }
 
     #[test]
     fn only_an_urgent_purge_trims_the_c_heap() {

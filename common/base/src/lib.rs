@@ -1,6 +1,6 @@
 //! Resource control for all servers and tools: memory quotas, spill files, cancellation, CPU scheduling,
 //! the progress of statements, supervision and process exit, the units in which limits are configured, the
-//! time, and a stable hash.
+//! time, helpers for futures, and a stable hash.
 
 pub mod background;
 pub mod checkpoint;
@@ -10,6 +10,7 @@ pub mod disk;
 pub mod encryption;
 pub mod exit;
 pub mod faults;
+pub mod future;
 pub mod hash;
 pub mod memory;
 pub mod redact;

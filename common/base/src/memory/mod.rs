@@ -18,6 +18,7 @@
 mod allocator;
 mod budget;
 mod pressure;
+mod thread_cache;
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,6 +29,7 @@ pub use self::budget::{MemoryBudget, MemoryTracker, Reservation};
 pub use self::pressure::{
     Cache, Pressure, PressureState, cache_bytes, pressure, register_cache, trim_caches,
 };
+pub use self::thread_cache::ThreadCache;
 use crate::system_memory;
 
 /// The configured limit, or 0 if there is none.
