@@ -43,6 +43,9 @@ use super::{Error, Pace, Result};
 use crate::config::RaftLogConfig;
 use crate::in_unit_tests;
 
+/// Size from which a batch, or an encrypted entry, is compressed. The log of ordinary statements is purged
+/// soon, and compressing it would take a tenth of their CPU time.
+const COMPRESSED_BYTES_MIN: usize = 128 << 10;
 const STORE_KEY_SPACE: u64 = 0;
 const IDENT_KEY: &[u8] = b"i";
 const PROBE_KEY: &[u8] = b"p";
@@ -199,7 +202,7 @@ impl RaftLog {
             batch_compression_threshold: if rutile_base::faults::is_active("no-compression") {
                 ReadableSize(0)
             } else {
-                ReadableSize::kb(8)
+                ReadableSize(COMPRESSED_BYTES_MIN as u64)
             },
             recovery_threads: 2,
             // The verification would mistake stale bytes in a recycled file for corruption.

@@ -10,8 +10,8 @@ use raft::eraftpb::Entry;
 use rutile_encryption::DataKey;
 use rutile_proto::ids::RegionId;
 
-/// Size from which an entry is compressed first, as raft-engine does with an unencrypted batch.
-const COMPRESSED_BYTES_MIN: usize = 8 << 10;
+use super::COMPRESSED_BYTES_MIN;
+
 /// A level of Zstandard that is about as fast as LZ4.
 const COMPRESSION_LEVEL: i32 = -3;
 

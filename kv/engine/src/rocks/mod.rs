@@ -633,6 +633,13 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
     options
 }
 
+/// Makes a memtable search for the place of a key from that of the previous key, which is nearby in a sorted
+/// batch. It remembers one place for each first byte of a key. The C interface has no function for this.
+///
+/// Concurrent writes get no hint. RocksDB's `memtable_insert_hint_per_batch` must stay off, because it uses one hint
+/// for the separate lists of points and of range deletions.
+const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.1";
+
 /// Returns the SST format options.
 fn table_options(cf: Cf, cache: Option<&Cache>) -> Options {
     let mut table = BlockBasedOptions::default();
@@ -644,7 +651,7 @@ fn table_options(cf: Cf, cache: Option<&Cache>) -> Options {
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_format_version(5);
-    let mut options = Options::default();
+    let mut options = Options::default().get_options_from_string(INSERT_HINTS).expect("the option is valid");
     if cf != Cf::Raft {
         table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
         table.set_whole_key_filtering(cf != Cf::Write);
