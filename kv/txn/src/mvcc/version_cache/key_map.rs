@@ -20,7 +20,7 @@ const RETAINED_LEAVES_MAX: usize = 4;
 pub(super) struct KeyMap<V> {
     #[expect(clippy::vec_box, reason = "inserting a leaf moves the later ones")]
     leaves: Vec<Box<Leaf<V>>>,
-    /// The leaf that [`KeyMap::seek_mut`] tries first. Any value is correct.
+    /// The leaf that [`KeyMap::seek_mut`] and [`KeyMap::insert`] try first. Any value is correct.
     last_leaf: usize,
 }
 
@@ -30,23 +30,35 @@ impl<V> Default for KeyMap<V> {
     }
 }
 
+/// The entries of a leaf stay in the order of their arrival, so an insertion moves only `order` and `heads`.
+/// An *index* counts the entries in key order, and a *slot* in the order of arrival.
 struct Leaf<V> {
     /// A copy of the first key, which saves the search for a leaf two cache misses per step.
     first: SmallVec<[u8; 48]>,
-    /// The concatenated keys, and the end of each.
+    /// The concatenated keys, and the end of each, by slot.
     keys: Vec<u8>,
     ends: Vec<u32>,
+    /// The values, by slot.
     values: Vec<V>,
-    /// The length of the prefix that all keys share, and the [`head`] of each. A search reads few whole keys.
+    /// The slot of each index.
+    order: Vec<u8>,
+    /// The length of the prefix that all keys share, and the [`head`] of each index. A search reads few whole
+    /// keys.
     prefix_len: usize,
-    heads: Vec<u32>,
+    heads: Vec<u64>,
 }
 
-/// Returns the four bytes that follow a prefix. Keys with that prefix and different heads are ordered by
-/// them.
-fn head(key: &[u8], prefix_len: usize) -> u32 {
-    (prefix_len..prefix_len + 4)
-        .fold(0, |head, at| head << 8 | key.get(at).map_or(0, |byte| u32::from(*byte)))
+/// Returns the eight bytes that follow a prefix, padded with zeros. Keys with that prefix and different heads
+/// are ordered by them.
+fn head(key: &[u8], prefix_len: usize) -> u64 {
+    let rest = &key[prefix_len..];
+    match rest.first_chunk() {
+        Some(bytes) => u64::from_be_bytes(*bytes),
+        None => rest
+            .iter()
+            .zip((0..8).rev())
+            .fold(0, |head, (byte, place)| head | u64::from(*byte) << (8 * place)),
+    }
 }
 
 impl<V> Leaf<V> {
@@ -56,25 +68,24 @@ impl<V> Leaf<V> {
             keys: Vec::with_capacity(key_bytes),
             ends: Vec::with_capacity(len),
             values: Vec::with_capacity(len),
+            order: Vec::with_capacity(len),
             prefix_len: 0,
             heads: Vec::with_capacity(len),
         })
     }
 
     fn len(&self) -> usize {
-        self.values.len()
-    }
-
-    fn start(&self, index: usize) -> usize {
-        index.checked_sub(1).map_or(0, |previous| self.ends[previous] as usize)
+        self.order.len()
     }
 
     fn key(&self, index: usize) -> &[u8] {
-        &self.keys[self.start(index)..self.ends[index] as usize]
+        let slot = usize::from(self.order[index]);
+        let start = slot.checked_sub(1).map_or(0, |previous| self.ends[previous] as usize);
+        &self.keys[start..self.ends[slot] as usize]
     }
 
     fn entry(&self, index: usize) -> (&[u8], &V) {
-        (self.key(index), &self.values[index])
+        (self.key(index), &self.values[usize::from(self.order[index])])
     }
 
     /// Returns the number of keys below `key`.
@@ -85,7 +96,13 @@ impl<V> Leaf<V> {
         }
         let wanted = head(key, self.prefix_len);
         let mut low = self.heads.partition_point(|head| *head < wanted);
-        let mut high = low + self.heads[low..].iter().take_while(|head| **head == wanted).count();
+        let mut high = match self.heads[low..] {
+            [_, second, ..] if second == wanted => {
+                low + self.heads[low..].partition_point(|head| *head == wanted)
+            }
+            [first, ..] if first == wanted => low + 1,
+            _ => low,
+        };
         while low < high {
             let middle = low.midpoint(high);
             if self.key(middle) < key { low = middle + 1 } else { high = middle }
@@ -95,20 +112,19 @@ impl<V> Leaf<V> {
 
     fn insert(&mut self, index: usize, key: &[u8], value: V) {
         let keeps_prefix = self.len() > 0 && key.starts_with(&self.first[..self.prefix_len]);
-        let start = self.start(index);
-        let len = self.keys.len();
+        self.insert_without_head(index, key, value);
+        if keeps_prefix { self.heads.insert(index, head(key, self.prefix_len)) } else { self.compute_heads() }
+    }
+
+    /// Inserts an entry. The caller must update the heads.
+    fn insert_without_head(&mut self, index: usize, key: &[u8], value: V) {
+        self.order.insert(index, u8::try_from(self.values.len()).expect("a leaf has at most 256 entries"));
         self.keys.extend_from_slice(key);
-        if start < len {
-            self.keys.copy_within(start..len, start + key.len());
-            self.keys[start..start + key.len()].copy_from_slice(key);
-        }
-        self.ends.insert(index, start as u32);
-        self.ends[index..].iter_mut().for_each(|end| *end += key.len() as u32);
-        self.values.insert(index, value);
+        self.ends.push(self.keys.len() as u32);
+        self.values.push(value);
         if index == 0 {
             self.first = SmallVec::from_slice(key);
         }
-        if keeps_prefix { self.heads.insert(index, head(key, self.prefix_len)) } else { self.compute_heads() }
     }
 
     fn compute_heads(&mut self) {
@@ -119,33 +135,32 @@ impl<V> Leaf<V> {
         }
     }
 
-    /// Moves the entries from `index` on to a new leaf.
+    /// Passes each entry to `take`, in key order. The leaf must not be used afterwards.
+    fn drain(&mut self, mut take: impl FnMut(&[u8], V)) {
+        let mut values: Vec<Option<V>> = std::mem::take(&mut self.values).into_iter().map(Some).collect();
+        for (index, slot) in self.order.iter().enumerate() {
+            take(self.key(index), values[usize::from(*slot)].take().expect("each slot has one index"));
+        }
+    }
+
+    /// Moves the entries from `index` on to a new leaf. Neither leaf has room to spare afterwards.
     fn split_off(&mut self, index: usize) -> Box<Self> {
-        let start = self.start(index);
-        let first = SmallVec::from_slice(self.key(index));
-        let ends = self.ends.drain(index..).map(|end| end - start as u32).collect();
-        let keys = self.keys.split_off(start);
-        let values = self.values.split_off(index);
-        let mut rest = Leaf {
-            first,
-            keys,
-            ends,
-            values,
-            prefix_len: 0,
-            heads: Vec::with_capacity(self.heads.len() - index),
-        };
-        self.compute_heads();
-        self.shrink_to_fit();
-        rest.compute_heads();
-        Box::new(rest)
+        let key_bytes = (0..index).map(|index| self.key(index).len()).sum();
+        let mut lower = Leaf::with_capacity(index, key_bytes);
+        let mut upper = Leaf::with_capacity(self.len() - index, self.keys.len() - key_bytes);
+        self.drain(|key, value| {
+            let leaf = if lower.len() < index { &mut lower } else { &mut upper };
+            leaf.insert_without_head(leaf.len(), key, value);
+        });
+        lower.compute_heads();
+        upper.compute_heads();
+        *self = *lower;
+        upper
     }
 
     fn append(&mut self, next: &mut Self) {
-        let start = self.keys.len() as u32;
-        self.keys.append(&mut next.keys);
-        self.ends.extend(next.ends.iter().map(|end| start + end));
         self.values.reserve_exact(next.len());
-        self.values.append(&mut next.values);
+        next.drain(|key, value| self.insert_without_head(self.len(), key, value));
         self.compute_heads();
     }
 
@@ -153,6 +168,7 @@ impl<V> Leaf<V> {
         self.keys.shrink_to_fit();
         self.ends.shrink_to_fit();
         self.values.shrink_to_fit();
+        self.order.shrink_to_fit();
         self.heads.shrink_to_fit();
     }
 }
@@ -177,30 +193,32 @@ impl<V> KeyMap<V> {
         }
     }
 
-    /// Returns the position of the first entry at or after `key`, trying `likely_leaf` first.
-    fn position(&self, key: &[u8], likely_leaf: usize) -> (usize, usize) {
-        let holds_key = |leaf: &Leaf<V>| leaf.first[..] <= *key && key <= leaf.key(leaf.len() - 1);
-        match self.leaves.get(likely_leaf) {
-            Some(leaf) if holds_key(leaf) => (likely_leaf, leaf.rank(key)),
-            _ => self.normalized(self.locate(key)),
+    /// Like [`KeyMap::locate`], but tries `likely_leaf` first.
+    fn locate_near(&self, key: &[u8], likely_leaf: usize) -> (usize, usize) {
+        let starts_after_key = |leaf: usize| self.leaves.get(leaf).is_none_or(|leaf| leaf.first[..] > *key);
+        if !starts_after_key(likely_leaf) && starts_after_key(likely_leaf + 1) {
+            return (likely_leaf, self.leaves[likely_leaf].rank(key));
         }
+        self.locate(key)
     }
 
     /// Returns the first entry at or after `key`. `last_leaf` is tried first and then updated, which makes a
     /// series of nearby keys cheap; any value is correct.
     pub(super) fn seek(&self, key: &[u8], last_leaf: &mut usize) -> Option<(&[u8], &V)> {
-        let (leaf, index) = self.position(key, *last_leaf);
-        *last_leaf = leaf;
+        let located = self.locate_near(key, *last_leaf);
+        *last_leaf = located.0;
+        let (leaf, index) = self.normalized(located);
         Some(self.leaves.get(leaf)?.entry(index))
     }
 
     /// Returns the value of the first entry at or after `key`, and whether that entry has this key.
     pub(super) fn seek_mut(&mut self, key: &[u8]) -> Option<(&mut V, bool)> {
-        let (leaf, index) = self.position(key, self.last_leaf);
-        self.last_leaf = leaf;
+        let located = self.locate_near(key, self.last_leaf);
+        self.last_leaf = located.0;
+        let (leaf, index) = self.normalized(located);
         let leaf = self.leaves.get_mut(leaf)?;
         let is_equal = leaf.key(index) == key;
-        Some((&mut leaf.values[index], is_equal))
+        Some((&mut leaf.values[usize::from(leaf.order[index])], is_equal))
     }
 
     pub(super) fn get_mut(&mut self, key: &[u8]) -> Option<&mut V> {
@@ -235,12 +253,17 @@ impl<V> KeyMap<V> {
         if self.leaves.is_empty() {
             return self.push(key, value);
         }
-        let (leaf, index) = self.locate(key);
-        self.leaves[leaf].insert(index, key, value);
-        if self.leaves[leaf].len() > leaf_keys_max() {
-            let rest = self.leaves[leaf].split_off(leaf_keys_max() / 2);
-            self.leaves.insert(leaf + 1, rest);
+        let (mut leaf, mut index) = self.locate_near(key, self.last_leaf);
+        if self.leaves[leaf].len() >= leaf_keys_max() {
+            let middle = leaf_keys_max() / 2;
+            let upper = self.leaves[leaf].split_off(middle);
+            self.leaves.insert(leaf + 1, upper);
+            if index > middle {
+                leaf += 1;
+                index -= middle;
+            }
         }
+        self.leaves[leaf].insert(index, key, value);
     }
 
     /// Adds a key that is greater than all others.
@@ -283,11 +306,11 @@ impl<V> KeyMap<V> {
         let end = self.leaves.len().min(start + RETAINED_LEAVES_MAX);
         let mut kept = KeyMap::default();
         for leaf in &mut self.leaves[start..end] {
-            for (index, mut value) in std::mem::take(&mut leaf.values).into_iter().enumerate() {
-                if keep(leaf.key(index), &mut value) {
-                    kept.push(leaf.key(index), value);
+            leaf.drain(|key, mut value| {
+                if keep(key, &mut value) {
+                    kept.push(key, value);
                 }
-            }
+            });
         }
         if let Some(last) = kept.leaves.last_mut() {
             last.shrink_to_fit();
