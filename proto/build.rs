@@ -20,15 +20,21 @@ const PACKAGES: [&str; 17] = [
     "import_sstpb",
 ];
 
-/// Fields that are boxed: large and rarely set ones, to keep read responses small, and the stream command
-/// enums, which would otherwise be as large as their largest variant on every move.
-const BOXED: [&str; 6] = [
-    "kvrpcpb.Context.resource_control_context",
-    "kvrpcpb.KvPair.error",
-    "kvrpcpb.GetResponse.error",
-    "kvrpcpb.GetResponse.exec_details_v2",
-    "tikvpb.BatchCommandsRequest.Request.cmd",
-    "tikvpb.BatchCommandsResponse.Response.cmd",
+/// Fields that are boxed: large and rarely set ones, to keep responses small, and the stream command enums,
+/// which would otherwise be as large as their largest variant on every move. A name without a leading dot
+/// stands for that field of every message.
+const BOXED: [&str; 11] = [
+    "region_error",
+    "exec_details_v2",
+    ".kvrpcpb.Context.resource_control_context",
+    ".kvrpcpb.KvPair.error",
+    ".kvrpcpb.GetResponse.error",
+    ".kvrpcpb.BatchGetResponse.error",
+    ".kvrpcpb.ScanResponse.error",
+    ".kvrpcpb.LockReadResponse.error",
+    ".kvrpcpb.LockReadResponse.blocked_by",
+    ".tikvpb.BatchCommandsRequest.Request.cmd",
+    ".tikvpb.BatchCommandsResponse.Response.cmd",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -36,7 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files: Vec<String> = PACKAGES.iter().map(|p| format!("{p}.proto")).collect();
     let descriptors = protox::compile(files, ["protos"])?;
     let builder = tonic_prost_build::configure().bytes(".");
-    let builder = BOXED.iter().fold(builder, |builder, field| builder.boxed(format!(".{field}")));
+    let builder = BOXED.iter().fold(builder, |builder, field| builder.boxed(field));
     builder.compile_fds(descriptors)?;
     Ok(())
 }

@@ -1,17 +1,17 @@
 //! In-process transport for the KV client. It calls this process's PD and stores directly, without sockets,
 //! serialization or a thread switch. In a node, it reaches the rest of the cluster over gRPC.
 
-use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt};
+use rutile_base::future::{MaybeReady, boxed};
 use rutile_client::{
-    FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
+    FeedResponses, LocalStore, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
 };
 use rutile_kv_engine::blocking_reads::{detect_plain, detect_polls};
 use rutile_kv_server::service::Service;
@@ -32,7 +32,7 @@ type StoreCall<'a> = BoxFuture<'a, Result<StoreResponse, TransportError>>;
 pub struct LocalTransport {
     cluster_id: ClusterId,
     pd: Arc<PdService>,
-    stores: HashMap<StoreId, Service>,
+    stores: Vec<InProcessStore>,
     /// The connections of a node to the rest of its cluster.
     remote: Option<Arc<dyn Transport>>,
 }
@@ -41,13 +41,22 @@ impl LocalTransport {
     /// Creates a transport for these services. Returns `None` if PD has no cluster id yet.
     pub fn new(pd: Arc<PdService>, stores: impl IntoIterator<Item = (StoreId, Service)>) -> Option<Self> {
         let cluster_id = ClusterId::new(pd.cluster_id())?;
-        Some(LocalTransport { cluster_id, pd, stores: stores.into_iter().collect(), remote: None })
+        let stores = stores.into_iter().map(|(id, service)| InProcessStore { id, service }).collect();
+        Some(LocalTransport { cluster_id, pd, stores, remote: None })
     }
 
     /// Sends the requests for other stores and for another PD leader to `transport`.
     #[must_use]
     pub fn with_remote(self, transport: Arc<dyn Transport>) -> Self {
         LocalTransport { remote: Some(transport), ..self }
+    }
+
+    fn service(&self, store: StoreId) -> Option<&Service> {
+        self.stores.iter().find(|local| local.id == store).map(|local| &local.service)
+    }
+
+    fn services(&self) -> impl Iterator<Item = &Service> {
+        self.stores.iter().map(|local| &local.service)
     }
 
     /// Returns the transport to a store that is not in this process.
@@ -65,7 +74,45 @@ impl LocalTransport {
 
     /// Returns the longest time for which a store in this process has been waiting for its disk.
     fn stores_stalled_for(&self) -> Duration {
-        self.stores.values().map(Service::stalled_for).max().unwrap_or_default()
+        self.services().map(Service::stalled_for).max().unwrap_or_default()
+    }
+}
+
+#[derive(Clone)]
+struct InProcessStore {
+    id: StoreId,
+    service: Service,
+}
+
+/// Makes a call, and later its wait, in the scope in which reads from the disk are detected.
+fn detecting_reads<'a, T: 'a>(call: impl FnOnce() -> MaybeReady<'a, T>) -> MaybeReady<'a, T> {
+    match detect_plain(call) {
+        MaybeReady::Waiting(rest) => MaybeReady::Waiting(Box::pin(detect_polls(rest))),
+        ready => ready,
+    }
+}
+
+impl LocalStore for InProcessStore {
+    fn get<'a>(&'a self, request: &'a GetRequest) -> MaybeReady<'a, GetResponse> {
+        detecting_reads(|| self.service.get(request))
+    }
+
+    fn batch_get<'a>(
+        &'a self,
+        request: &'a kvrpcpb::BatchGetRequest,
+    ) -> MaybeReady<'a, kvrpcpb::BatchGetResponse> {
+        detecting_reads(|| self.service.batch_get(request))
+    }
+
+    fn scan<'a>(&'a self, request: &'a kvrpcpb::ScanRequest) -> MaybeReady<'a, kvrpcpb::ScanResponse> {
+        detecting_reads(|| self.service.scan(request))
+    }
+
+    fn lock_read<'a>(
+        &'a self,
+        request: &'a kvrpcpb::LockReadRequest,
+    ) -> MaybeReady<'a, kvrpcpb::LockReadResponse> {
+        detecting_reads(|| self.service.lock_read(request))
     }
 }
 
@@ -89,7 +136,7 @@ macro_rules! dispatch_store {
         /// largest.
         fn dispatch_store(service: &Service, request: StoreRequest) -> StoreCall<'_> {
             match request {
-                $(StoreRequest::$variant(request) => Box::pin(async move {
+                $(StoreRequest::$variant(request) => boxed(|| async move {
                     let request: $request = request;
                     let call = pin!(service.$method(request));
                     let response: $response = detect_polls(call).await;
@@ -132,27 +179,25 @@ impl Transport for LocalTransport {
         response.map_err(|status| TransportError::not_sent(status.message().to_owned()))
     }
 
-    fn try_get(&self, store: StoreId, request: &GetRequest) -> Option<GetResponse> {
-        // With a valid leader lease and no conflicting lock, the future is ready on the first poll.
-        let service = self.stores.get(&store)?;
-        detect_plain(|| service.kv_get(request.clone()).now_or_never())
+    fn in_process(&self, store: StoreId) -> Option<&dyn LocalStore> {
+        Some(self.stores.iter().find(|local| local.id == store)?)
     }
 
     fn local_store(&self) -> Option<StoreId> {
         self.remote.as_ref()?;
-        self.stores.keys().next().copied()
+        self.stores.first().map(|local| local.id)
     }
 
     async fn catch_up(&self, read_index: kvrpcpb::RegionReadIndex) -> bool {
-        let Some(service) = self.stores.values().next() else { return false };
+        let Some(service) = self.services().next() else { return false };
         catch_up(service.scheduler(), read_index.region_id(), read_index.index, read_index.term).await.is_ok()
     }
 
     fn peek(&self, leader: StoreId, key: &Bytes) -> Option<Bytes> {
-        if self.stores.contains_key(&leader) {
+        if self.service(leader).is_some() {
             return None;
         }
-        self.stores.values().find_map(|service| detect_plain(|| peek(service.scheduler(), key)))
+        self.services().find_map(|service| detect_plain(|| peek(service.scheduler(), key)))
     }
 
     // Not `async`, which would wrap the boxed call in a second box.
@@ -165,7 +210,7 @@ impl Transport for LocalTransport {
         'life0: 'async_trait,
         Self: 'async_trait,
     {
-        if let Some(service) = self.stores.get(&store) {
+        if let Some(service) = self.service(store) {
             return dispatch_store(service, request);
         }
         match self.remote_store(store) {
@@ -181,7 +226,7 @@ impl Transport for LocalTransport {
         meta: SstMeta,
         batches: Vec<WriteBatch>,
     ) -> Result<WriteResponse, TransportError> {
-        match self.stores.get(&store) {
+        match self.service(store) {
             Some(service) => Ok(service.write_files(priority, meta, batches.into_iter()).await),
             None => self.remote_store(store)?.write_files(store, priority, meta, batches).await,
         }
@@ -192,7 +237,7 @@ impl Transport for LocalTransport {
         store: StoreId,
         request: MultiIngestRequest,
     ) -> Result<IngestResponse, TransportError> {
-        match self.stores.get(&store) {
+        match self.service(store) {
             Some(service) => Ok(service.ingest(request).await),
             None => self.remote_store(store)?.ingest(store, request).await,
         }
@@ -203,7 +248,7 @@ impl Transport for LocalTransport {
         store: StoreId,
         request: kvrpcpb::EventFeedRequest,
     ) -> Result<FeedResponses, TransportError> {
-        match self.stores.get(&store) {
+        match self.service(store) {
             Some(service) => Ok(event_feed(service.scheduler(), request, false).map(Ok).boxed()),
             None => self.remote_store(store)?.event_feed(store, request).await,
         }

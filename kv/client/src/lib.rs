@@ -51,7 +51,9 @@ pub use liveness::Lease;
 pub use raw::{RawClient, RawOptions};
 pub use read_from::ReadFrom;
 pub use spill::SpillConfig;
-pub use transport::{FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
+pub use transport::{
+    FeedResponses, LocalStore, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport,
+};
 pub use txn::{
     AbsentKey, CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, ExpectedReads, KeyLock, KvPair,
     LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue, Locker,

@@ -8,7 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
+use rutile_base::future::{MaybeReady, boxed};
 use rutile_proto::ids::{ClusterId, PeerId, RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{Context, GetLockWaitInfoRequest, WaitForEntry};
 use rutile_proto::{errorpb, metapb, pdpb};
@@ -87,19 +89,12 @@ enum SendFailure {
     Transport(TransportError),
 }
 
-/// Unpacks a store's result into the typed response or a retryable failure.
-fn unpack_response<R: StoreRpc>(
-    store: StoreId,
-    result: std::result::Result<StoreResponse, TransportError>,
-) -> Result<std::result::Result<R::Response, SendFailure>> {
-    let response = match result {
-        Ok(response) => response,
-        Err(error) => return Ok(Err(SendFailure::Transport(error))),
-    };
-    let mut response = R::from_response(response)
-        .ok_or_else(|| Error::Protocol(format!("store {store} returned a mismatched response")))?;
-    let error = R::take_region_error(&mut response);
-    Ok(error.map_or(Ok(response), |error| Err(SendFailure::Region(Box::new(error)))))
+/// Returns a response, or the region error in it.
+fn check_region<R: StoreRpc>(mut response: R::Response) -> std::result::Result<R::Response, SendFailure> {
+    match R::take_region_error(&mut response) {
+        Some(error) => Err(SendFailure::Region(error)),
+        None => Ok(response),
+    }
 }
 
 /// Chooses the action for a region error, without I/O.
@@ -313,7 +308,7 @@ impl ClusterHandle {
     pub async fn send<R: StoreRpc>(
         &self,
         region: &Arc<Region>,
-        request: R,
+        mut request: R,
         adjust: impl FnOnce(&mut Context),
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<R::Response>> {
@@ -328,13 +323,10 @@ impl ClusterHandle {
             self.regions.invalidate(region);
             return Err(Error::Protocol(format!("region {} has a peer without a store", region.id())));
         };
-        let mut context = Context { lease_id: self.liveness.own().get(), ..region.context() };
+        let mut context = self.leader_context(region);
         adjust(&mut context);
-        let call = self.send_to_store(store, request, context);
-        let failure = match unpack_response::<R>(
-            store,
-            self.unless_replaced(region, store, ReplicaRole::Leader, backoff, call).await,
-        )? {
+        request.set_context(context);
+        let failure = match self.call_store(region, store, ReplicaRole::Leader, request, backoff).await? {
             Ok(response) => {
                 self.avoided.remove(store);
                 return Ok(SendOutcome::Response(response));
@@ -351,14 +343,46 @@ impl ClusterHandle {
         Ok(SendOutcome::Relocate)
     }
 
-    fn send_to_store<R: StoreRpc>(
+    fn leader_context(&self, region: &Region) -> Context {
+        Context { lease_id: self.liveness.own().get(), ..region.context() }
+    }
+
+    /// Returns the response of a region's leader, if that runs in this process and serves the request without
+    /// waiting. Otherwise the request has left no lock, and is still to be [sent](ClusterHandle::send).
+    pub(crate) fn call_local_leader<R: StoreRpc>(
         &self,
-        store: StoreId,
-        mut request: R,
-        context: Context,
-    ) -> BoxFuture<'_, std::result::Result<StoreResponse, TransportError>> {
+        region: &Region,
+        request: &mut R,
+    ) -> Option<R::Response> {
+        let context = self.leader_context(region);
+        let store = self.transport.in_process(context.peer?.store_id())?;
         request.set_context(context);
-        self.transport.store(store, request.into_request())
+        check_region::<R>(request.call_local(store)?.ready()?).ok()
+    }
+
+    /// Passes a request that has its context to one store, as a function call if possible.
+    async fn call_store<R: StoreRpc>(
+        &self,
+        region: &Region,
+        store: StoreId,
+        role: ReplicaRole,
+        request: R,
+        backoff: &mut Backoff,
+    ) -> Result<std::result::Result<R::Response, SendFailure>> {
+        if let Some(call) = self.transport.in_process(store).and_then(|local| request.call_local(local)) {
+            let rest = match call {
+                MaybeReady::Ready(response) => return Ok(check_region::<R>(response)),
+                MaybeReady::Waiting(rest) => Box::pin(rest.map(Ok)),
+            };
+            let result = self.unless_replaced(region, store, role, backoff, rest).await;
+            return Ok(result.map_err(SendFailure::Transport).and_then(check_region::<R>));
+        }
+        let call = self.transport.store(store, request.into_request());
+        match self.unless_replaced(region, store, role, backoff, call).await.map(R::from_response) {
+            Ok(Some(response)) => Ok(check_region::<R>(response)),
+            Ok(None) => Err(Error::Protocol(format!("store {store} returned a mismatched response"))),
+            Err(error) => Ok(Err(SendFailure::Transport(error))),
+        }
     }
 
     /// Awaits `call` to `store`. If it is slow and the store has been replaced, it fails as if its response
@@ -433,11 +457,10 @@ impl ClusterHandle {
             let mut context = Context { peer: Some(*peer), ..region.context() };
             from.set_flags(&mut context);
             adjust(&mut context);
-            let call = self.send_to_store(store, request.clone(), context);
-            let failure = match unpack_response::<R>(
-                store,
-                self.unless_replaced(region, store, ReplicaRole::Reader, backoff, call).await,
-            )? {
+            let mut for_replica = request.clone();
+            for_replica.set_context(context);
+            let call = boxed(|| self.call_store(region, store, ReplicaRole::Reader, for_replica, backoff));
+            let failure = match call.await? {
                 Ok(response) => return Ok(SendOutcome::Response(response)),
                 Err(failure) => failure,
             };

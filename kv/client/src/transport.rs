@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use rutile_base::future::MaybeReady;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
 use rutile_proto::kvrpcpb::{
@@ -78,6 +79,25 @@ macro_rules! for_each_pd_rpc {
     };
 }
 
+/// Calls the function of a [`LocalStore`] for an RPC, if it has one.
+macro_rules! call_local {
+    (Get, $store:ident, $request:ident) => {
+        Some($store.get($request))
+    };
+    (BatchGet, $store:ident, $request:ident) => {
+        Some($store.batch_get($request))
+    };
+    (Scan, $store:ident, $request:ident) => {
+        Some($store.scan($request))
+    };
+    (LockRead, $store:ident, $request:ident) => {
+        Some($store.lock_read($request))
+    };
+    ($other:ident, $store:ident, $request:ident) => {
+        None
+    };
+}
+
 macro_rules! define_store_rpcs {
     ($(($variant:ident, $request:ty, $response:ty, $method:ident),)*) => {
         /// A request to a store.
@@ -116,7 +136,11 @@ macro_rules! define_store_rpcs {
                 }
             }
 
-            fn take_region_error(response: &mut Self::Response) -> Option<errorpb::Error> {
+            fn call_local<'a>(&'a self, _store: &'a dyn LocalStore) -> Option<MaybeReady<'a, Self::Response>> {
+                call_local!($variant, _store, self)
+            }
+
+            fn take_region_error(response: &mut Self::Response) -> Option<Box<errorpb::Error>> {
                 response.region_error.take()
             }
         })*
@@ -148,8 +172,10 @@ pub trait StoreRpc: Clone + Send + Sync {
     fn into_request(self) -> StoreRequest;
     /// Unwraps the response, or returns `None` if it belongs to another RPC.
     fn from_response(response: StoreResponse) -> Option<Self::Response>;
+    /// Passes the request to a store in this process, if it has a function for this RPC.
+    fn call_local<'a>(&'a self, store: &'a dyn LocalStore) -> Option<MaybeReady<'a, Self::Response>>;
     /// Takes the region error out of the response.
-    fn take_region_error(response: &mut Self::Response) -> Option<errorpb::Error>;
+    fn take_region_error(response: &mut Self::Response) -> Option<Box<errorpb::Error>>;
 }
 
 for_each_store_rpc!(define_store_rpcs);
@@ -157,6 +183,25 @@ for_each_pd_rpc!(define_pd_rpcs);
 
 /// The responses of an `EventFeed` call.
 pub type FeedResponses = BoxStream<'static, Result<EventFeedResponse, TransportError>>;
+
+/// A store in this process. It serves the RPCs that seldom wait as functions of borrowed requests, which are
+/// the same functions that serve them over gRPC.
+pub trait LocalStore: Send + Sync {
+    /// Serves `KvGet`.
+    fn get<'a>(&'a self, request: &'a GetRequest) -> MaybeReady<'a, GetResponse>;
+    /// Serves `KvBatchGet`.
+    fn batch_get<'a>(
+        &'a self,
+        request: &'a kvrpcpb::BatchGetRequest,
+    ) -> MaybeReady<'a, kvrpcpb::BatchGetResponse>;
+    /// Serves `KvScan`.
+    fn scan<'a>(&'a self, request: &'a kvrpcpb::ScanRequest) -> MaybeReady<'a, kvrpcpb::ScanResponse>;
+    /// Serves `KvLockRead`.
+    fn lock_read<'a>(
+        &'a self,
+        request: &'a kvrpcpb::LockReadRequest,
+    ) -> MaybeReady<'a, kvrpcpb::LockReadResponse>;
+}
 
 /// Delivers requests to the placement driver's leader and to stores.
 #[async_trait]
@@ -189,8 +234,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Fails if the PD leader is unreachable or rejects the call.
     async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError>;
 
-    /// Serves a point get without waiting, if the store runs in this process and can do so immediately.
-    fn try_get(&self, _store: StoreId, _request: &GetRequest) -> Option<GetResponse> {
+    /// Returns a store, if it runs in this process.
+    fn in_process(&self, _store: StoreId) -> Option<&dyn LocalStore> {
         None
     }
 

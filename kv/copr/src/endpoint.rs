@@ -138,7 +138,9 @@ impl Endpoint {
         let quota_bytes =
             (quota_bytes.min(MEMORY_BYTES_MAX) as usize).min(rutile_base::memory::limit_bytes() / 4);
         let memory = Arc::new(MemoryTracker::with_budget(MemoryBudget::process(), quota_bytes));
-        let eval = Arc::new(EvalContext { memory, killed: Arc::clone(&cancel.0), ..eval });
+        let mut eval = EvalContext { memory, ..eval };
+        Arc::make_mut(&mut eval.session).killed = Arc::clone(&cancel.0);
+        let eval = Arc::new(eval);
         let spec = Arc::clone(&plan.scan);
         let input = ScanInput {
             snapshot,

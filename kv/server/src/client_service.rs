@@ -48,10 +48,10 @@ macro_rules! error_response {
     )+};
 }
 
-error_response!(GetResponse => |response, error| response.error = Some(Box::new(error)));
+error_response!(GetResponse, LockReadResponse => |response, error| response.error = Some(Box::new(error)));
 error_response!(
     CommitResponse, CleanupResponse, BatchRollbackResponse, TxnHeartBeatResponse, CheckTxnStatusResponse,
-    CheckSecondaryLocksResponse, ScanLockResponse, ResolveLockResponse, LockReadResponse, UpdateLocksResponse
+    CheckSecondaryLocksResponse, ScanLockResponse, ResolveLockResponse, UpdateLocksResponse
     => |response, error| response.error = Some(error)
 );
 error_response!(
@@ -61,7 +61,7 @@ error_response!(
 // Older clients look for the error only in the pairs.
 error_response!(BatchGetResponse, ScanResponse => |response, error| {
     response.pairs.push(error_pair(error.clone()));
-    response.error = Some(error);
+    response.error = Some(Box::new(error));
 });
 error_response!(RawBatchGetResponse => |response, error| response.pairs.push(error_pair(error)));
 error_response!(
@@ -239,7 +239,7 @@ impl ClientService<'_> {
         }
         require!(self.check_timestamps(&[req.start_version, req.for_update_ts]).await);
         let mut response = self.0.kv_lock_read(req).await;
-        response.error.iter_mut().for_each(redact_deadlock);
+        response.error.as_deref_mut().into_iter().for_each(redact_deadlock);
         response
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_base::background;
+use rutile_base::future::{MaybeReady, boxed};
 use rutile_kv_copr::Endpoint;
 use rutile_kv_copr::row_keys::row_keys;
 use rutile_kv_raftstore::RaftKv;
@@ -48,19 +49,28 @@ pub struct Service(Arc<Inner>);
 
 /// Implements transactional RPCs whose response has one `error` field.
 macro_rules! transactional {
-    ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ident = $verb:ident $(reads $key:ident)?;)*) => {$(
+    ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ident = $verb:ident;)*) => {$(
         $(#[$doc])*
         pub fn $name(&self, req: $request) -> BoxFuture<'_, $response> {
-            Box::pin(async move {
-                $(self.sample(KeyAccess::Read, [&req.$key]);)?
+            boxed(|| async move {
                 match commands::$verb(&self.0.scheduler, &req).await {
                     Ok(response) => response,
                     Err(e) => match e.split() {
-                        Ok(error) => $response { error: Some(error.into()), ..Default::default() },
+                        Ok(error) => $response { error: Some(error), ..Default::default() },
                         Err(error) => $response { region_error: Some(error), ..Default::default() },
                     },
                 }
             })
+        }
+    )*};
+}
+
+/// Implements RPCs by the functions that in-process callers use with a borrowed request.
+macro_rules! reads {
+    ($($(#[$doc:meta])* $name:ident($request:ty) -> $response:ty = $function:ident;)*) => {$(
+        $(#[$doc])*
+        pub async fn $name(&self, req: $request) -> $response {
+            self.$function(&req).await
         }
     )*};
 }
@@ -79,7 +89,7 @@ macro_rules! with_errors {
 macro_rules! with_text {
     ($response:ident, $error:expr) => {
         match $error {
-            raw::Error::Region(error) => $response { region_error: Some(*error), ..Default::default() },
+            raw::Error::Region(error) => $response { region_error: Some(error), ..Default::default() },
             error => $response { error: error.to_string(), ..Default::default() },
         }
     };
@@ -94,9 +104,9 @@ fn import_error(message: impl Into<String>) -> WriteResponse {
     WriteResponse { error: Some(import_sstpb::Error { message: message.into() }), ..Default::default() }
 }
 
-fn error_message(error: rutile_kv_txn::Error) -> Result<String, errorpb::Error> {
+fn error_message(error: rutile_kv_txn::Error) -> Result<String, Box<errorpb::Error>> {
     match error {
-        rutile_kv_txn::Error::Region(e) => Err(*e),
+        rutile_kv_txn::Error::Region(e) => Err(e),
         e => Ok(e.to_string()),
     }
 }
@@ -193,8 +203,6 @@ impl Service {
     }
 
     transactional! {
-        /// Reads one key at a timestamp.
-        kv_get(GetRequest) -> GetResponse = get reads key;
         /// Exports a key range as a sorted file.
         export(ExportRequest) -> ExportResponse = export;
         /// Samples the rows of a key range.
@@ -219,43 +227,75 @@ impl Service {
         kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse = resolve_lock;
     }
 
-    /// Reads several keys at one timestamp.
-    pub fn kv_batch_get(&self, req: BatchGetRequest) -> BoxFuture<'_, BatchGetResponse> {
-        Box::pin(async move {
-            self.sample(KeyAccess::Read, &req.keys);
-            match commands::batch_get(&self.0.scheduler, &req, row_keys).await {
-                Ok(response) => response,
-                Err(e) => match e.split() {
-                    Err(error) => BatchGetResponse { region_error: Some(error), ..Default::default() },
-                    Ok(error) => {
-                        let pair = KvPair { error: Some(Box::new(error.clone())), ..KvPair::default() };
-                        BatchGetResponse { error: Some(error), pairs: vec![pair], ..Default::default() }
-                    }
-                },
-            }
+    reads! {
+        /// Reads one key at a timestamp.
+        kv_get(GetRequest) -> GetResponse = get;
+        /// Reads several keys at one timestamp.
+        kv_batch_get(BatchGetRequest) -> BatchGetResponse = batch_get;
+        /// Scans a range at a timestamp.
+        kv_scan(ScanRequest) -> ScanResponse = scan;
+        /// Locks keys or a range and returns the newest committed values.
+        kv_lock_read(LockReadRequest) -> LockReadResponse = lock_read;
+    }
+
+    /// Serves [`Service::kv_get`], at once if possible.
+    pub fn get<'a>(&'a self, req: &'a GetRequest) -> MaybeReady<'a, GetResponse> {
+        self.sample(KeyAccess::Read, [&req.key]);
+        commands::get(&self.0.scheduler, req).map(|result| {
+            result.unwrap_or_else(|e| match e.split() {
+                Ok(error) => GetResponse { error: Some(Box::new(error)), ..Default::default() },
+                Err(error) => GetResponse { region_error: Some(error), ..Default::default() },
+            })
         })
     }
 
-    /// Scans a range at a timestamp.
-    pub fn kv_scan(&self, req: ScanRequest) -> BoxFuture<'_, ScanResponse> {
-        Box::pin(async move {
-            self.sample(KeyAccess::Read, [&req.start_key]);
-            match commands::scan(&self.0.scheduler, &req, row_keys).await {
-                Ok(response) => response,
-                Err(e) => match e.split() {
-                    Err(error) => ScanResponse { region_error: Some(error), ..Default::default() },
-                    Ok(error) => {
-                        let pair = KvPair { error: Some(Box::new(error.clone())), ..KvPair::default() };
-                        ScanResponse { error: Some(error), pairs: vec![pair], ..Default::default() }
-                    }
-                },
+    /// Serves [`Service::kv_batch_get`], at once if possible.
+    pub fn batch_get<'a>(&'a self, req: &'a BatchGetRequest) -> MaybeReady<'a, BatchGetResponse> {
+        self.sample(KeyAccess::Read, &req.keys);
+        commands::batch_get(&self.0.scheduler, req, row_keys).map(|result| {
+            result.unwrap_or_else(|e| match e.split().map(Box::new) {
+                Err(error) => BatchGetResponse { region_error: Some(error), ..Default::default() },
+                Ok(error) => {
+                    let pair = KvPair { error: Some(error.clone()), ..KvPair::default() };
+                    BatchGetResponse { error: Some(error), pairs: vec![pair], ..Default::default() }
+                }
+            })
+        })
+    }
+
+    /// Serves [`Service::kv_scan`], at once if possible.
+    pub fn scan<'a>(&'a self, req: &'a ScanRequest) -> MaybeReady<'a, ScanResponse> {
+        self.sample(KeyAccess::Read, [&req.start_key]);
+        commands::scan(&self.0.scheduler, req, row_keys).map(|result| {
+            result.unwrap_or_else(|e| match e.split().map(Box::new) {
+                Err(error) => ScanResponse { region_error: Some(error), ..Default::default() },
+                Ok(error) => {
+                    let pair = KvPair { error: Some(error.clone()), ..KvPair::default() };
+                    ScanResponse { error: Some(error), pairs: vec![pair], ..Default::default() }
+                }
+            })
+        })
+    }
+
+    /// Serves [`Service::kv_lock_read`], at once if possible.
+    pub fn lock_read<'a>(&'a self, req: &'a LockReadRequest) -> MaybeReady<'a, LockReadResponse> {
+        // A request that must wait is sampled only once it has, because its caller may drop and repeat it.
+        commands::lock_read(&self.0.scheduler, req).map(move |result| {
+            match &req.scan {
+                Some(scan) => self.sample(KeyAccess::Read, [&scan.start_key]),
+                None if req.key_only => {}
+                None => self.sample(KeyAccess::Read, req.keys.iter().map(|key| &key.key)),
             }
+            result.unwrap_or_else(|e| match e.split() {
+                Ok(error) => LockReadResponse { error: Some(Box::new(error)), ..Default::default() },
+                Err(error) => LockReadResponse { region_error: Some(error), ..Default::default() },
+            })
         })
     }
 
     /// Prewrites keys (the first phase of two-phase commit), or commits them with 1PC.
     pub fn kv_prewrite(&self, req: PrewriteRequest) -> BoxFuture<'_, PrewriteResponse> {
-        Box::pin(async move {
+        boxed(|| async move {
             self.sample(KeyAccess::Write, req.mutations.iter().map(|mutation| &mutation.key));
             match commands::prewrite(&self.0.scheduler, req).await {
                 Ok(response) => response,
@@ -264,27 +304,9 @@ impl Service {
         })
     }
 
-    /// Locks keys or a range and returns the newest committed values.
-    pub fn kv_lock_read(&self, req: LockReadRequest) -> BoxFuture<'_, LockReadResponse> {
-        Box::pin(async move {
-            match &req.scan {
-                Some(scan) => self.sample(KeyAccess::Read, [&scan.start_key]),
-                None if req.key_only => {}
-                None => self.sample(KeyAccess::Read, req.keys.iter().map(|key| &key.key)),
-            }
-            match commands::lock_read(&self.0.scheduler, &req).await {
-                Ok(response) => response,
-                Err(e) => match e.split() {
-                    Ok(error) => LockReadResponse { error: Some(error), ..Default::default() },
-                    Err(error) => LockReadResponse { region_error: Some(error), ..Default::default() },
-                },
-            }
-        })
-    }
-
     /// Acquires pessimistic locks.
     pub fn kv_pessimistic_lock(&self, req: PessimisticLockRequest) -> BoxFuture<'_, PessimisticLockResponse> {
-        Box::pin(async move {
+        boxed(|| async move {
             match commands::pessimistic_lock(&self.0.scheduler, req).await {
                 Ok(response) => response,
                 Err(e) => with_errors!(PessimisticLockResponse, e),
@@ -361,13 +383,13 @@ impl Service {
                 regions,
                 ..Default::default()
             },
-            Err(error) => SplitRegionResponse { region_error: Some(error), ..Default::default() },
+            Err(error) => SplitRegionResponse { region_error: Some(Box::new(error)), ..Default::default() },
         }
     }
 
     /// Runs a pushed-down plan.
     pub fn coprocessor(&self, req: coprocessor::Request) -> BoxFuture<'_, coprocessor::Response> {
-        Box::pin(async move {
+        boxed(|| async move {
             self.sample(KeyAccess::Read, req.ranges.iter().map(|range| &range.start));
             let tp = req.tp;
             let response = match &self.0.coprocessor {
@@ -459,7 +481,7 @@ impl Service {
                 Err(error) => ReadIndexResponse { region_error: Some(error), ..Default::default() },
                 Ok(error) => {
                     let error = errorpb::Error { message: error.abort, ..Default::default() };
-                    ReadIndexResponse { region_error: Some(error), ..Default::default() }
+                    ReadIndexResponse { region_error: Some(Box::new(error)), ..Default::default() }
                 }
             },
         }
@@ -510,9 +532,7 @@ impl Service {
         let ctx = req.context.unwrap_or_default();
         match self.0.raw.batch_get(&ctx, &req.cf, &req.keys).await {
             Ok(pairs) => RawBatchGetResponse { pairs, ..Default::default() },
-            Err(raw::Error::Region(e)) => {
-                RawBatchGetResponse { region_error: Some(*e), ..Default::default() }
-            }
+            Err(raw::Error::Region(e)) => RawBatchGetResponse { region_error: Some(e), ..Default::default() },
             Err(e) => RawBatchGetResponse { pairs: vec![raw_error_pair(&e)], ..Default::default() },
         }
     }
@@ -584,7 +604,7 @@ impl Service {
         self.0.samples.record(KeyAccess::Read, [&req.start_key]);
         match self.0.raw.scan(&req).await {
             Ok(kvs) => RawScanResponse { kvs, ..Default::default() },
-            Err(raw::Error::Region(e)) => RawScanResponse { region_error: Some(*e), ..Default::default() },
+            Err(raw::Error::Region(e)) => RawScanResponse { region_error: Some(e), ..Default::default() },
             Err(e) => RawScanResponse { kvs: vec![raw_error_pair(&e)], ..Default::default() },
         }
     }
@@ -594,7 +614,7 @@ impl Service {
         match self.0.raw.batch_scan(&req).await {
             Ok(kvs) => RawBatchScanResponse { kvs, ..Default::default() },
             Err(raw::Error::Region(e)) => {
-                RawBatchScanResponse { region_error: Some(*e), ..Default::default() }
+                RawBatchScanResponse { region_error: Some(e), ..Default::default() }
             }
             Err(e) => RawBatchScanResponse { kvs: vec![raw_error_pair(&e)], ..Default::default() },
         }

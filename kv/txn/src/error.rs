@@ -92,11 +92,21 @@ pub enum Error {
     /// The request is inconsistent.
     #[error("invalid request: {0}")]
     InvalidRequest(String),
+    /// A step that never waits cannot continue, and has had no effect. The command then waits and repeats the
+    /// step, so a client never sees this error.
+    #[error("the command must wait")]
+    MustWait,
 }
 
 impl From<errorpb::Error> for Error {
     fn from(e: errorpb::Error) -> Self {
         Error::Region(Box::new(e))
+    }
+}
+
+impl From<Box<errorpb::Error>> for Error {
+    fn from(e: Box<errorpb::Error>) -> Self {
+        Error::Region(e)
     }
 }
 
@@ -137,9 +147,9 @@ impl Error {
     /// # Errors
     ///
     /// Returns the region error instead, if this is one.
-    pub fn split(self) -> std::result::Result<KeyError, errorpb::Error> {
+    pub fn split(self) -> std::result::Result<KeyError, Box<errorpb::Error>> {
         match self {
-            Error::Region(e) => Err(*e),
+            Error::Region(e) => Err(e),
             e => Ok(e.into_key_error()),
         }
     }
@@ -208,6 +218,7 @@ impl Error {
             | Error::LockTypeNotMatch { .. }
             | Error::Committed { .. }
             | Error::BelowSafePoint { .. }
+            | Error::MustWait
             | Error::InvalidRequest(_) => e.abort = text,
         }
         e

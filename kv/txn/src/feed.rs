@@ -457,7 +457,7 @@ impl Feed {
 /// Returns the event that ends a subscription.
 fn failure(id: u64, error: Error) -> SubscriptionEvent {
     match error {
-        Error::Region(error) => SubscriptionEvent { id, region_error: Some(*error), ..Default::default() },
+        Error::Region(error) => SubscriptionEvent { id, region_error: Some(error), ..Default::default() },
         error => SubscriptionEvent { id, error: error.to_string(), ..Default::default() },
     }
 }

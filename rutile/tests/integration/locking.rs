@@ -137,7 +137,7 @@ async fn lock_on(playground: &Playground, client: &Client, key: &Bytes) -> LockI
     };
     let response = transport.store(region.leader_store().unwrap(), StoreRequest::LockRead(request)).await;
     let Ok(StoreResponse::LockRead(response)) = response else { panic!("{response:?}") };
-    response.blocked_by.unwrap()
+    *response.blocked_by.unwrap()
 }
 
 async fn until_waiting(client: &Client, txn: &Transaction) {

@@ -158,7 +158,7 @@ fn apply_to_prewrite(prewrite: &PrewriteRequest) -> Result<Option<Reply>> {
             raft_entry_too_large: Some(errorpb::RaftEntryTooLarge { region_id, entry_size: size as u64 }),
             ..Default::default()
         };
-        return refuse(PrewriteResponse { region_error: Some(error), ..Default::default() });
+        return refuse(PrewriteResponse { region_error: Some(Box::new(error)), ..Default::default() });
     }
     check_entry("prewrite", size).map(|()| None)
 }

@@ -337,7 +337,7 @@ impl Driver {
             return Err(Error::LateCommit { commit_ts: commit_ts.0, resolved_ts: resolved_ts.0 });
         }
         if let Some(error) = region_error {
-            let failure = call.spans.remove(&id).map(|region| (region, Failure::Region(Box::new(error))));
+            let failure = call.spans.remove(&id).map(|region| (region, Failure::Region(error)));
             self.locate(id, failure);
             return Ok(());
         }

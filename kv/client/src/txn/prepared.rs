@@ -286,7 +286,7 @@ impl PreparedTransaction {
             let request = |batch: &[Mutation]| self.lock_request(batch, now, held);
             let (batch, response) = queue.send(cluster, entry_bytes, request, |_| (), &mut backoff).await?;
             if let Some(error) = response.error {
-                return Err(from_key_error(self.owner.start_ts, error));
+                return Err(from_key_error(self.owner.start_ts, *error));
             }
             if let Some(blocker) = response.blocked_by {
                 return Err(Error::LockLost { key: blocker.key });

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, stream};
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{RowLookup, ScanRequest};
@@ -301,7 +302,7 @@ impl TxnScanner {
         ranges_max: usize,
         key_only: bool,
     ) -> BoxFuture<'_, Result<Vec<KvPair>>> {
-        Box::pin(async move {
+        boxed(|| async move {
             self.rows.clear();
             let Some(first) = self.ranges.front().cloned() else { return Ok(Vec::new()) };
             if let Some(private) = self.snapshot.core().private_keys_for(&first.start) {
@@ -339,7 +340,7 @@ impl TxnScanner {
                 snapshot.core().check_safe_point(snapshot.ts()).await?;
                 if let Some(error) = response.error {
                     self.snapshot
-                        .on_locks(vec![extract_lock(error, self.snapshot.ts())?], &mut backoff)
+                        .on_locks(vec![extract_lock(*error, self.snapshot.ts())?], &mut backoff)
                         .await?;
                     continue;
                 }

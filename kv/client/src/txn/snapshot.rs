@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_base::cpu;
+use rutile_base::future::boxed;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::{KeyRange, txn_pd_key};
@@ -213,14 +214,14 @@ impl Snapshot {
             context.replica_read = true;
             context.read_index = Some(index);
         }
-        let store = context.peer?.store_id().if_set()?;
+        let store = self.core.cluster.transport().in_process(context.peer?.store_id())?;
         let request = GetRequest {
             context: Some(context),
             key: Bytes::copy_from_slice(key),
             version: self.ts.0,
             ..Default::default()
         };
-        let response = self.core.cluster.transport().try_get(store, &request)?;
+        let response = store.get(&request).ready()?;
         let served = response.region_error.is_none() && response.error.is_none();
         served.then(|| (!response.not_found).then_some(response.value))
     }
@@ -240,7 +241,7 @@ impl Snapshot {
     }
 
     fn request_value<'a>(&'a self, key: &'a [u8]) -> BoxFuture<'a, Result<Option<Bytes>>> {
-        Box::pin(async move {
+        boxed(|| async move {
             if let Some(private) = self.core.private_keys_for(key) {
                 return private.get(key);
             }
@@ -300,7 +301,7 @@ impl Snapshot {
         &self,
         keys: Vec<Bytes>,
     ) -> BoxFuture<'_, Result<(HashMap<Bytes, Bytes>, Vec<Bytes>)>> {
-        Box::pin(async move {
+        boxed(|| async move {
             let mut page = BatchGetPage { values: HashMap::with_capacity(keys.len()), unread: Vec::new() };
             let mut backoff = Backoff::new(Backoff::READ_MS);
             let mut pending = keys;
@@ -367,7 +368,7 @@ impl Snapshot {
         };
         self.core.check_safe_point(self.ts).await?;
         if let Some(error) = response.error {
-            self.on_locks(vec![extract_lock(error, self.ts)?], backoff).await?;
+            self.on_locks(vec![extract_lock(*error, self.ts)?], backoff).await?;
             return Ok(all_keys.to_vec());
         }
         let read = keys.len().saturating_sub(response.left_off as usize);
@@ -401,7 +402,7 @@ impl Snapshot {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub fn export(&self, request: ExportRequest) -> BoxFuture<'_, Result<ExportResponse>> {
-        Box::pin(async move {
+        boxed(|| async move {
             let request = ExportRequest { version: self.ts.0, ..request };
             let pd_key = txn_pd_key(&request.start_key);
             let mut backoff = Backoff::new(Backoff::WRITE_MS);
@@ -429,7 +430,7 @@ impl Snapshot {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub fn sample_rows(&self, request: SampleRowsRequest) -> BoxFuture<'_, Result<SampleRowsResponse>> {
-        Box::pin(async move {
+        boxed(|| async move {
             let request = SampleRowsRequest { version: self.ts.0, ..request };
             let pd_key = txn_pd_key(&request.start_key);
             let mut backoff = Backoff::new(Backoff::READ_MS);
@@ -470,7 +471,7 @@ impl Snapshot {
         request: R,
         backoff: &'a mut Backoff,
     ) -> BoxFuture<'a, Result<SendOutcome<R::Response>>> {
-        Box::pin(async move {
+        boxed(|| async move {
             let cluster = &self.core.cluster;
             indexes.on_read(region);
             let index = if self.from == ReadFrom::Local {

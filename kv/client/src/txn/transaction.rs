@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 
@@ -377,7 +378,7 @@ impl Transaction {
         &self,
         gate: Option<Arc<dyn CommitGate>>,
     ) -> BoxFuture<'_, Result<Option<Timestamp>>> {
-        Box::pin(async move {
+        boxed(|| async move {
             // Spilling comes first, because it can make the transaction large, and the prewrite of a large
             // transaction settles fewer owed locks.
             let settled = async {
@@ -391,7 +392,7 @@ impl Transaction {
             let mut state = self.context().end(TxnPhase::Prewriting)?;
             let private_writes = spilling::take_private_writes(self.context(), &mut state);
             state.buffer.clear_undo();
-            let result = Box::pin(committer::commit(self.context(), state, gate)).await;
+            let result = boxed(|| committer::commit(self.context(), state, gate)).await;
             self.context().timestamps().release_gc_guard();
             if result.is_ok()
                 && let Some(private) = &self.context().core().private
@@ -417,7 +418,7 @@ impl Transaction {
         &'a self,
         primary_prefix: &'a [u8],
     ) -> BoxFuture<'a, Result<(Option<PreparedTransaction>, PrivateWrites)>> {
-        Box::pin(async move {
+        boxed(|| async move {
             self.spill_if_needed().await?;
             self.locker.settle(Ending::WithoutPrewrite).await?;
             spilling::settle_private_keys(self.context()).await?;
@@ -440,7 +441,7 @@ impl Transaction {
     ///
     /// Fails if the pessimistic locks cannot be released; they then expire.
     pub fn rollback(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(|| async move {
             let Ok(state) = self.context().end(TxnPhase::RollingBack) else { return Ok(()) };
             self.context().timestamps().release_gc_guard();
             if self.mode() != TxnMode::Pessimistic {

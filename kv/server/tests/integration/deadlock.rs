@@ -129,7 +129,7 @@ async fn lock_with_weight(nodes: &TestNodes, key: &str, txn: Timestamp, weight: 
         };
         let response = nodes.nodes[leader].service().kv_lock_read(request).await;
         match response.error {
-            Some(error) => return Err(error),
+            Some(error) => return Err(*error),
             None if !response.entries.is_empty() => return Ok(()),
             None => tokio::time::sleep(Duration::from_millis(5)).await,
         }

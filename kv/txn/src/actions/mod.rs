@@ -17,6 +17,7 @@ pub mod rollback;
 pub mod txn_heart_beat;
 pub mod validate_locks;
 
+use rutile_kv_engine::in_unit_tests;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::LockInfo;
 
@@ -34,8 +35,13 @@ fn own_lock_and_conflict(
     key: &Key,
     claim: Claim<'_>,
 ) -> Result<(Option<FoundLock>, Option<LockInfo>)> {
+    let is_uncontended = reader.is_known_uncontended(key);
+    if is_uncontended && !in_unit_tests!() {
+        return Ok((None, None));
+    }
     let locks = reader.locks(key)?;
     let conflict = find_conflict(reader, key, &locks, None, claim)?;
+    assert!(!is_uncontended || (locks.is_empty() && conflict.is_none()), "a latched span has changed");
     Ok((locks.into_iter().find(|found| found.lock.start_ts == claim.start_ts), conflict))
 }
 

@@ -92,18 +92,18 @@ impl Mutation {
 }
 
 /// A lock that a one-phase commit immediately turns into a write record.
-pub struct OnePhaseLock {
-    pub key: Key,
+pub struct OnePhaseLock<'m> {
+    pub key: &'m Key,
     pub lock: Lock,
     /// The transaction's persisted pessimistic lock that it replaces.
     pub replaced: Option<Box<Lock>>,
 }
 
 /// The buffers that receive the results of a prewrite.
-pub struct PrewriteOutput<'a> {
+pub struct PrewriteOutput<'a, 'm> {
     pub txn: &'a mut MvccTxn,
     pub in_flight: &'a mut InFlightLocks,
-    pub one_phase: &'a mut Vec<OnePhaseLock>,
+    pub one_phase: &'a mut Vec<OnePhaseLock<'m>>,
 }
 
 enum LockStatus {
@@ -120,11 +120,11 @@ enum LockStatus {
 ///
 /// Fails with `KeyIsLocked`, `WriteConflict`, `AlreadyExists`, `AssertionFailed`, `PessimisticLockNotFound`,
 /// `LockLost`, `LockTypeNotMatch` or `CommitTsTooLarge`, or if the request is invalid.
-pub fn prewrite(
-    out: &mut PrewriteOutput<'_>,
+pub fn prewrite<'m>(
+    out: &mut PrewriteOutput<'_, 'm>,
     reader: &mut CommandReader,
     props: &PrewriteProps,
-    mutation: &Mutation,
+    mutation: &'m Mutation,
 ) -> Result<Timestamp> {
     if props.is_pessimistic() && mutation.op == Op::CheckNotExists {
         return Err(Error::InvalidRequest("CheckNotExists in a pessimistic transaction".into()));
@@ -440,10 +440,10 @@ fn new_lock(
     lock
 }
 
-fn write_lock(
-    out: &mut PrewriteOutput<'_>,
+fn write_lock<'m>(
+    out: &mut PrewriteOutput<'_, 'm>,
     props: &PrewriteProps,
-    mutation: &Mutation,
+    mutation: &'m Mutation,
     replaced: Option<FoundLock>,
 ) -> Result<Timestamp> {
     let key = &mutation.key;
@@ -482,7 +482,7 @@ fn write_lock(
             }
             persisted => persisted.map(|found| Box::new(found.lock)),
         };
-        out.one_phase.push(OnePhaseLock { key: key.clone(), lock, replaced });
+        out.one_phase.push(OnePhaseLock { key, lock, replaced });
         return Ok(min_commit_ts);
     }
     if replaced.is_some_and(|found| found.in_memory) {
@@ -501,7 +501,7 @@ fn write_lock(
 pub fn commit_one_phase(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
-    locks: Vec<OnePhaseLock>,
+    locks: Vec<OnePhaseLock<'_>>,
     commit_ts: Timestamp,
 ) -> Result<bool> {
     for OnePhaseLock { key, lock, replaced } in locks {
@@ -509,11 +509,11 @@ pub fn commit_one_phase(
             commit_ts >= lock.min_commit_ts,
             "a one-phase commit at {commit_ts} precedes a read of its key"
         );
-        if !put_commit_record(txn, reader, &key, &lock, commit_ts)? && lock.primary == key.raw() {
+        if !put_commit_record(txn, reader, key, &lock, commit_ts)? && lock.primary == key.raw() {
             return Ok(false);
         }
         if let Some(replaced) = replaced {
-            txn.unlock(&key, &replaced, false);
+            txn.unlock(key, &replaced, false);
         }
     }
     Ok(true)

@@ -30,6 +30,9 @@ fn page_step_locks() -> usize {
     if in_unit_tests!() { 1 } else { 512 }
 }
 
+/// Number of keys with locks or waiters from which a latched span is examined key by key.
+const CONTENDED_KEYS_MAX: usize = 8;
+
 /// A part of the locks of a region.
 pub struct LockPage {
     /// The key and the start timestamp of each lock, in key order.
@@ -51,13 +54,15 @@ pub struct CommandReader {
     mvcc: MvccReader,
     memory: RegionView,
     waiters: LockWaitQueues,
+    /// A latched raw span, and all of its keys that have locks or waiters.
+    contended: Option<Box<(KeySpan, Vec<Key>)>>,
 }
 
 impl CommandReader {
     /// Combines a snapshot reader with the in-memory locks of the same region and term.
     #[must_use]
     pub fn new(mvcc: MvccReader, memory: RegionView, waiters: LockWaitQueues) -> Self {
-        CommandReader { mvcc, memory, waiters }
+        CommandReader { mvcc, memory, waiters, contended: None }
     }
 
     /// Returns the region's in-memory locks.
@@ -113,6 +118,32 @@ impl CommandReader {
             valid = if reverse { cursor.prev()? } else { cursor.next()? };
         }
         Ok(keys)
+    }
+
+    /// Finds the keys of a raw span that have locks or waiters, with one pass over each lock table, for
+    /// [`CommandReader::is_known_uncontended`]. The command of transaction `start_ts` must hold a range latch
+    /// on the span, which keeps others from adding locks or waiters to it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a lock record is corrupt.
+    pub fn find_contended_keys(&mut self, start_ts: Timestamp, span: &KeySpan) -> Result<()> {
+        let encoded = span.encoded();
+        if self.memory.ranges_may_block(start_ts, &encoded, false) {
+            return Ok(());
+        }
+        let mut keys = self.locked_keys(&encoded, false, CONTENDED_KEYS_MAX, |_| true)?;
+        keys.extend(self.waiters.keys_in(&encoded));
+        if keys.len() < CONTENDED_KEYS_MAX {
+            self.contended = Some(Box::new((span.clone(), keys)));
+        }
+        Ok(())
+    }
+
+    /// Returns whether `key` is known to have no key lock, no waiter and no range lock of another transaction.
+    #[must_use]
+    pub fn is_known_uncontended(&self, key: &Key) -> bool {
+        self.contended.as_deref().is_some_and(|(span, keys)| span.contains(key.raw()) && !keys.contains(key))
     }
 
     /// Returns all locks on `key`, in memory and persisted: either one exclusive lock or several shared ones.

@@ -1,6 +1,7 @@
 //! The `KvBatchRollback` command.
 
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{BatchRollbackRequest, BatchRollbackResponse};
 
@@ -18,7 +19,7 @@ pub fn batch_rollback<'a>(
     scheduler: &'a Scheduler,
     req: &'a BatchRollbackRequest,
 ) -> BoxFuture<'a, Result<BatchRollbackResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let ctx = req.context.clone().unwrap_or_default();
         let start_ts = Timestamp(req.start_version);
         // No later 1PC or async commit may use the rollback record's timestamp.

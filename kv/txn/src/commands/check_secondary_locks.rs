@@ -1,6 +1,7 @@
 //! The `KvCheckSecondaryLocks` command.
 
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CheckSecondaryLocksRequest, CheckSecondaryLocksResponse};
 
@@ -19,7 +20,7 @@ pub fn check_secondary_locks<'a>(
     scheduler: &'a Scheduler,
     req: &'a CheckSecondaryLocksRequest,
 ) -> BoxFuture<'a, Result<CheckSecondaryLocksResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let ctx = req.context.clone().unwrap_or_default();
         let start_ts = Timestamp(req.start_version);
         scheduler.timestamps().observe_ts(start_ts).await?;

@@ -1,6 +1,7 @@
 //! The `KvCheckTxnStatus` command.
 
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse};
 
@@ -19,7 +20,7 @@ pub fn check_txn_status<'a>(
     scheduler: &'a Scheduler,
     req: &'a CheckTxnStatusRequest,
 ) -> BoxFuture<'a, Result<CheckTxnStatusResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let ctx = req.context.clone().unwrap_or_default();
         let mut request = CheckTxnStatus {
             primary: Key::from_raw(&req.primary_key),

@@ -1,6 +1,7 @@
 //! The `KvCleanup` command.
 
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CleanupRequest, CleanupResponse};
 
@@ -19,7 +20,7 @@ pub fn cleanup<'a>(
     scheduler: &'a Scheduler,
     req: &'a CleanupRequest,
 ) -> BoxFuture<'a, Result<CleanupResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let ctx = req.context.clone().unwrap_or_default();
         let start_ts = Timestamp(req.start_version);
         let current_ts = Timestamp(req.current_ts);

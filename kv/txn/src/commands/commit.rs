@@ -1,6 +1,7 @@
 //! The `KvCommit` command.
 
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CommitRequest, CommitResponse};
 
@@ -21,7 +22,7 @@ use crate::scheduler::Scheduler;
 /// Fails with `TxnLockNotFound`, `CommitTsExpired`, or `Committed` if the keys would get different
 /// timestamps, or on a region error.
 pub fn commit<'a>(scheduler: &'a Scheduler, req: &'a CommitRequest) -> BoxFuture<'a, Result<CommitResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let committed = commit_at_allowed_ts(scheduler, req).await;
         scheduler.push_pauses().end(Timestamp(req.start_version), &req.keys);
         Ok(CommitResponse { commit_version: committed?.0, ..CommitResponse::default() })

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_kv_engine::Cf;
 use rutile_kv_raftstore::{Modify, WriteData};
 use rutile_proto::kvrpcpb::{DeleteRangeRequest, DeleteRangeResponse};
@@ -19,7 +20,7 @@ pub fn delete_range<'a>(
     scheduler: &'a Scheduler,
     req: &'a DeleteRangeRequest,
 ) -> BoxFuture<'a, Result<DeleteRangeResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         if req.notify_only {
             return Ok(DeleteRangeResponse::default());
         }

@@ -1,10 +1,9 @@
 //! The `KvLockRead` command: locks keys or a range and returns the newest committed values.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use rutile_base::future::MaybeReady;
 use rutile_kv_engine::in_unit_tests;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::lock_read_request::{AbsentKey, OnConflict, Scan};
@@ -14,6 +13,7 @@ use rutile_proto::kvrpcpb::{
 };
 use rutile_proto::lock::is_of_large_txn;
 
+use super::context_of;
 use super::read::bytes_max;
 use crate::actions::conflict::can_be_abandoned;
 use crate::actions::lock_key::{KeyLockProps, KeyRead, lock_key, requested_mode};
@@ -22,13 +22,15 @@ use crate::actions::reader::CommandReader;
 use crate::cache_fill::MissKind;
 use crate::error::{Error, Result};
 use crate::lock_manager::lock_wait::{WaitHandle, WaitRequest};
+use crate::lock_manager::memory_locks::RegionView;
 use crate::lock_manager::mode::{Holder, LockMode};
 use crate::lock_manager::span::KeySpan;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
+use crate::mvcc::version_cache::RowLoader;
 use crate::read::cached::row_loader;
-use crate::scheduler::Scheduler;
 use crate::scheduler::locking::{RangeLocks, enqueue};
+use crate::scheduler::{LatchedCommand, Scheduler};
 
 /// Maximum wait per request. Between requests, the client checks whether the holder is still alive.
 const WAIT_MS_MAX: u64 = 500;
@@ -37,9 +39,6 @@ const PARK_DURATION: Duration = Duration::from_millis(300);
 /// Number of keys above which a request is part of a bulk write, whose keys are unlikely to be locked again
 /// soon.
 const SMALL_REQUEST_KEYS_MAX: usize = 256;
-
-/// The context of a request that has none.
-static NO_CONTEXT: LazyLock<Context> = LazyLock::new(Context::default);
 
 /// A request with the state that it keeps across attempts.
 struct LockRead<'a> {
@@ -52,10 +51,12 @@ struct LockRead<'a> {
     rest: Option<KeySpan>,
     /// Set while the request waits.
     place: Option<WaitHandle>,
+    /// If false, an attempt that would have to wait fails with `MustWait` before it has any effect.
+    may_wait: bool,
     reply: Reply,
 }
 
-/// The contents of the response. The response itself is large, so it is built only at the end.
+/// The contents of the response.
 #[derive(Default)]
 struct Reply {
     entries: Vec<Entry>,
@@ -78,7 +79,7 @@ fn new_grant() -> GrantId {
 }
 
 impl<'a> LockRead<'a> {
-    fn new(req: &'a LockReadRequest, ctx: &'a Context) -> Result<Self> {
+    fn new(scheduler: &Scheduler, req: &'a LockReadRequest, may_wait: bool) -> Result<Self> {
         let invalid = |reason: &str| Err(Error::InvalidRequest(reason.into()));
         if req.scan.is_some() && !req.keys.is_empty() {
             return invalid("a locking read has either keys or a scan");
@@ -86,9 +87,11 @@ impl<'a> LockRead<'a> {
         if req.scan.as_ref().is_some_and(|scan| scan.limit == 0) && req.on_conflict() == OnConflict::Skip {
             return invalid("a scan that returns nothing cannot skip keys");
         }
+        scheduler.timestamps().check_safe_point(Timestamp(req.start_version))?;
         Ok(LockRead {
             req,
-            ctx,
+            ctx: context_of(&req.context),
+            may_wait,
             start_ts: Timestamp(req.start_version),
             grant: new_grant(),
             keys: req.keys.iter().map(|request| Key::from_raw(&request.key)).collect(),
@@ -98,10 +101,27 @@ impl<'a> LockRead<'a> {
         })
     }
 
+    /// Returns the timestamp that the request's locks start with, and which `max_ts` must reach first.
+    fn for_update_ts(&self) -> Timestamp {
+        Timestamp(self.req.for_update_ts).max(self.start_ts)
+    }
+
     /// Returns whether the request could wait for a raw key.
     fn wants(&self, key: &Bytes) -> bool {
         self.keys.first().is_some_and(|first| first.raw() == key)
             || self.rest.as_ref().is_some_and(|rest| rest.contains(key))
+    }
+
+    fn scan_props(&self, scan: &Scan) -> ScanProps {
+        ScanProps {
+            start_ts: self.start_ts,
+            reverse: scan.reverse,
+            shared: scan.shared,
+            limit: scan.limit as usize,
+            bytes_max: bytes_max(self.req.max_bytes),
+            key_only: self.req.key_only || scan.limit == 0,
+            on_conflict: self.req.on_conflict(),
+        }
     }
 
     fn range_lock(&self, span: KeySpan) -> RangeLock {
@@ -139,7 +159,7 @@ impl<'a> LockRead<'a> {
             ttl: req.lock_ttl,
             lease: self.ctx.lease_id(),
             grant: self.grant,
-            for_update_ts: Timestamp(req.for_update_ts).max(self.start_ts),
+            for_update_ts: self.for_update_ts(),
             durable: req.durable,
             overflows: req.large && reader.memory().is_half_full(),
             blind: req.blind,
@@ -214,9 +234,9 @@ impl<'a> LockRead<'a> {
         let reverse = req.scan.as_ref().is_some_and(|scan| scan.reverse);
         Ok(LockReadResponse {
             region_error: None,
-            error: error.and_then(|error| error.split().ok()),
+            error: error.and_then(|error| error.split().ok()).map(Box::new),
             entries: reply.entries,
-            blocked_by: reply.blocked_by.map(|info| *info),
+            blocked_by: reply.blocked_by,
             wait_ticket,
             range_locks: reply.range_locks,
             resume_key: rest.map(|rest| if reverse { rest.end } else { rest.start }),
@@ -254,26 +274,55 @@ impl<'a> LockRead<'a> {
 pub fn lock_read<'a>(
     scheduler: &'a Scheduler,
     req: &'a LockReadRequest,
-) -> BoxFuture<'a, Result<LockReadResponse>> {
-    Box::pin(async move {
-        let mut read =
-            LockRead::new(req, req.context.as_ref().unwrap_or_else(|| LazyLock::force(&NO_CONTEXT)))?;
-        scheduler.timestamps().check_safe_point(read.start_ts)?;
-        scheduler.timestamps().observe_ts(Timestamp(req.for_update_ts).max(read.start_ts)).await?;
-        read.place = scheduler.lock_wait().resume(read.start_ts, req.wait_ticket, |key| read.wants(key));
-        // Scans and waits are boxed, to keep the future small for uncontended keys.
-        let mut result = match &req.scan {
-            Some(scan) => Box::pin(try_lock_scan(scheduler, &mut read, scan)).await,
-            None => try_lock_keys(scheduler, &mut read).await,
-        };
-        let mut wait_us = 0;
-        if result.is_ok() && read.place.is_some() {
-            let queued = tokio::time::Instant::now();
-            result = Box::pin(wait_for_lock(scheduler, &mut read)).await;
-            wait_us = (queued.elapsed().as_micros() as u64).max(1);
+) -> MaybeReady<'a, Result<LockReadResponse>> {
+    match lock_without_waiting(scheduler, req) {
+        Err(Error::MustWait) => MaybeReady::Waiting(Box::pin(lock_with_waiting(scheduler, req))),
+        result => MaybeReady::Ready(result),
+    }
+}
+
+/// Serves a request that gets its latches and its locks at once, and replicates nothing. Fails with `MustWait`
+/// for any other.
+fn lock_without_waiting(scheduler: &Scheduler, req: &LockReadRequest) -> Result<LockReadResponse> {
+    let mut read = LockRead::new(scheduler, req, false)?;
+    scheduler.timestamps().try_observe_ts(read.for_update_ts())?;
+    let waiters = scheduler.lock_wait();
+    if waiters.has_parked(read.start_ts) || read.keys.first().is_some_and(|key| waiters.has_waiters(key)) {
+        return Err(Error::MustWait);
+    }
+    let result = match (&req.scan, read.rest.clone()) {
+        (Some(_), None) => Ok(()),
+        (Some(_), Some(range)) if scheduler.is_range_busy(&range) => Err(Error::MustWait),
+        (Some(scan), Some(range)) => {
+            let mut latched = scheduler.try_start(read.ctx, &[], Some(range.clone()), false)?;
+            lock_page(scheduler, &mut read, scan, &range, None, &mut latched)
         }
-        read.into_response(result, wait_us)
-    })
+        (None, _) => {
+            let uncached = UncachedKeys::find(scheduler, &read);
+            let mut latched = scheduler.try_start(read.ctx, &read.keys, None, req.pipelined)?;
+            match grant_keys(scheduler, &mut read, uncached, &mut latched)? {
+                Some((txn, grant)) => {
+                    grant.confirm(scheduler, &mut read, scheduler.try_finish(&latched, &txn))
+                }
+                None => unreachable!("a request that may not wait was queued"),
+            }
+        }
+    };
+    read.into_response(result, 0)
+}
+
+async fn lock_with_waiting(scheduler: &Scheduler, req: &LockReadRequest) -> Result<LockReadResponse> {
+    let mut read = LockRead::new(scheduler, req, true)?;
+    scheduler.timestamps().observe_ts(read.for_update_ts()).await?;
+    read.place = scheduler.lock_wait().resume(read.start_ts, req.wait_ticket, |key| read.wants(key));
+    let mut result = attempt(scheduler, &mut read).await;
+    let mut wait_us = 0;
+    if result.is_ok() && read.place.is_some() {
+        let queued = tokio::time::Instant::now();
+        result = wait_for_lock(scheduler, &mut read).await;
+        wait_us = (queued.elapsed().as_micros() as u64).max(1);
+    }
+    read.into_response(result, wait_us)
 }
 
 /// Repeats a queued request until it has a result or its time is up. Only in the latter case does it stay
@@ -293,71 +342,23 @@ async fn wait_for_lock(scheduler: &Scheduler, read: &mut LockRead<'_>) -> Result
         if !place.wait(deadline).await.map_err(Error::Deadlock)? {
             return Ok(());
         }
-        match &req.scan {
-            Some(scan) => try_lock_scan(scheduler, read, scan).await?,
-            None => try_lock_keys(scheduler, read).await?,
-        }
+        attempt(scheduler, read).await?;
     }
 }
 
-/// Makes one attempt to lock the keys, and queues the request if it must wait.
-async fn try_lock_keys(scheduler: &Scheduler, read: &mut LockRead<'_>) -> Result<()> {
+/// Waits for the latches, and makes one attempt to lock the keys or a page of the scan. Queues the request if
+/// it must wait for a lock.
+async fn attempt(scheduler: &Scheduler, read: &mut LockRead<'_>) -> Result<()> {
     let req = read.req;
-    // A key that gets a write intent is usually new, so a fill of its gap helps more than its own entry.
-    let is_read = req.keys.iter().any(|key| key.absent() != AbsentKey::WriteIntent);
-    let loader = if is_read { row_loader(scheduler, read.ctx, read.keys.len()) } else { None };
-    let mut missed = loader.as_ref().map(|loader| loader.uncached(&read.keys)).unwrap_or_default();
-    let loader = loader.filter(|_| !missed.is_empty());
-    let mut latched = scheduler.start_pipelined(read.ctx, read.keys.iter(), req.pipelined).await?;
-    if let Some(loader) = loader {
-        loader.load(latched.reader.snapshot(), &read.keys)?;
-    }
-    let mut txn = MvccTxn::new();
-    let reply = read.lock_keys(&mut txn, &mut latched.reader);
-    latched.reader.memory().check_current()?;
-    let reply = reply?;
-    missed.append(&mut latched.reader.take_cache_misses());
-    let is_bulk = req.large || read.keys.len() > SMALL_REQUEST_KEYS_MAX;
-    scheduler.cache_filler().on_misses(
-        read.ctx,
-        missed,
-        if is_bulk { MissKind::Write } else { MissKind::Lock },
-    );
-    if reply.blocked_by.is_some() && reply.entries.is_empty() && req.on_conflict() == OnConflict::Wait {
-        read.reply = reply;
-        let request = read.wait_request(requested_mode(&req.keys[0]));
-        return enqueue(scheduler.lock_wait(), &mut latched.reader, &read.keys[0], request, &mut read.place);
-    }
-    let mut gaps = None;
-    if !reply.range_locks.is_empty() {
-        let ranges = RangeLocks::new(read.start_ts, &reply.range_locks);
-        // The mode of a lock on an absent key makes no difference.
-        scheduler.range_locks().lock_ranges(&latched, &ranges, read.range_holder(true))?;
-        gaps = Some((latched.reader.memory().clone(), ranges));
-    }
-    let written = scheduler.finish(read.ctx, latched, txn, None).await;
-    if let (Err(_), Some((view, ranges))) = (&written, &gaps) {
-        scheduler.range_locks().release_ranges(view, ranges);
-    }
-    written?;
-    read.place = None;
-    read.reply = reply;
-    Ok(())
-}
-
-/// Makes one attempt to lock a page of the scan, and queues the request if it must wait.
-async fn try_lock_scan(scheduler: &Scheduler, read: &mut LockRead<'_>, scan: &Scan) -> Result<()> {
-    let Some(range) = read.rest.clone() else { return Ok(()) };
-    let req = read.req;
-    let props = ScanProps {
-        start_ts: read.start_ts,
-        reverse: scan.reverse,
-        shared: scan.shared,
-        limit: scan.limit as usize,
-        bytes_max: bytes_max(req.max_bytes),
-        key_only: req.key_only || scan.limit == 0,
-        on_conflict: req.on_conflict(),
+    let Some(scan) = &req.scan else {
+        let uncached = UncachedKeys::find(scheduler, read);
+        let mut latched = scheduler.start_pipelined(read.ctx, read.keys.iter(), req.pipelined).await?;
+        let Some((txn, grant)) = grant_keys(scheduler, read, uncached, &mut latched)? else { return Ok(()) };
+        let written = scheduler.finish(read.ctx, latched, txn, None).await;
+        return grant.confirm(scheduler, read, written);
     };
+    let Some(range) = read.rest.clone() else { return Ok(()) };
+    let props = read.scan_props(scan);
     // A latch that has to wait also delays later writers, so it should cover only what will be read.
     let mut last = None;
     if props.limit > 0 && scheduler.is_range_busy(&range) {
@@ -366,19 +367,119 @@ async fn try_lock_scan(scheduler: &Scheduler, read: &mut LockRead<'_>, scan: &Sc
     }
     let extent = props.through(&range, last.as_ref());
     let mut latched = scheduler.start_with_range(read.ctx, read.keys.iter(), Some(extent)).await?;
-    latched.check_range(&range)?;
-    let outcome = lock_scan(&mut latched.reader, &props, &range, last, read.place.as_ref())?;
+    lock_page(scheduler, read, scan, &range, last, &mut latched)
+}
+
+/// The keys of a request that the version cache lacks.
+#[derive(Default)]
+struct UncachedKeys {
+    encoded: Vec<Vec<u8>>,
+    loader: Option<RowLoader>,
+}
+
+impl UncachedKeys {
+    /// Finds the keys that are worth loading. The snapshot must be taken afterwards.
+    fn find(scheduler: &Scheduler, read: &LockRead<'_>) -> UncachedKeys {
+        // A key that gets a write intent is usually new, so a fill of its gap helps more than its own entry.
+        if read.req.keys.iter().all(|key| key.absent() == AbsentKey::WriteIntent) {
+            return UncachedKeys::default();
+        }
+        let loader = row_loader(scheduler, read.ctx, read.keys.len());
+        let encoded = loader.as_ref().map(|loader| loader.uncached(&read.keys)).unwrap_or_default();
+        UncachedKeys { loader: loader.filter(|_| !encoded.is_empty()), encoded }
+    }
+}
+
+/// The result of a request for keys, which holds once its key locks are written.
+struct Grant {
+    reply: Reply,
+    /// The locks on absent keys, which are taken already.
+    gaps: Option<(RegionView, RangeLocks)>,
+}
+
+impl Grant {
+    /// Makes this the result of the request, or releases the gaps if the key locks were not `written`.
+    fn confirm(self, scheduler: &Scheduler, read: &mut LockRead<'_>, written: Result<()>) -> Result<()> {
+        if let (Err(_), Some((view, ranges))) = (&written, &self.gaps) {
+            scheduler.range_locks().release_ranges(view, ranges);
+        }
+        written?;
+        read.place = None;
+        read.reply = self.reply;
+        Ok(())
+    }
+}
+
+/// Reads the latched keys, and returns the key locks to write. Returns `None` if it has queued the request
+/// instead.
+fn grant_keys(
+    scheduler: &Scheduler,
+    read: &mut LockRead<'_>,
+    uncached: UncachedKeys,
+    latched: &mut LatchedCommand,
+) -> Result<Option<(MvccTxn, Grant)>> {
+    let req = read.req;
+    if let Some(loader) = uncached.loader {
+        loader.load(latched.reader.snapshot(), &read.keys)?;
+    }
+    let mut txn = MvccTxn::new();
+    let reply = read.lock_keys(&mut txn, &mut latched.reader);
     latched.reader.memory().check_current()?;
+    let reply = reply?;
+    let waits =
+        reply.blocked_by.is_some() && reply.entries.is_empty() && req.on_conflict() == OnConflict::Wait;
+    if !read.may_wait && (waits || !txn.only_sets_memory_locks()) {
+        return Err(Error::MustWait);
+    }
+    let mut missed = uncached.encoded;
+    missed.append(&mut latched.reader.take_cache_misses());
+    let is_bulk = req.large || read.keys.len() > SMALL_REQUEST_KEYS_MAX;
+    let kind = if is_bulk { MissKind::Write } else { MissKind::Lock };
+    scheduler.cache_filler().on_misses(read.ctx, missed, kind);
+    if waits {
+        read.reply = reply;
+        let request = read.wait_request(requested_mode(&req.keys[0]));
+        enqueue(scheduler.lock_wait(), &mut latched.reader, &read.keys[0], request, &mut read.place)?;
+        return Ok(None);
+    }
+    let mut gaps = None;
+    if !reply.range_locks.is_empty() {
+        let ranges = RangeLocks::new(read.start_ts, &reply.range_locks);
+        // The mode of a lock on an absent key makes no difference.
+        scheduler.range_locks().lock_ranges(latched, &ranges, read.range_holder(true))?;
+        gaps = Some((latched.reader.memory().clone(), ranges));
+    }
+    Ok(Some((txn, Grant { reply, gaps })))
+}
+
+/// Locks a page of the raw `range`, which is latched up to `last` or else entirely. Queues the request if it
+/// must wait.
+fn lock_page(
+    scheduler: &Scheduler,
+    read: &mut LockRead<'_>,
+    scan: &Scan,
+    range: &KeySpan,
+    last: Option<Bytes>,
+    latched: &mut LatchedCommand,
+) -> Result<()> {
+    let req = read.req;
+    let props = read.scan_props(scan);
+    latched.check_range(range)?;
+    let outcome = lock_scan(&mut latched.reader, &props, range, last, read.place.as_ref())?;
+    latched.reader.memory().check_current()?;
+    let waits = outcome.entries.is_empty() && props.on_conflict == OnConflict::Wait;
+    if waits && outcome.blocked.is_some() && !read.may_wait {
+        return Err(Error::MustWait);
+    }
     let is_bulk = req.large || outcome.entries.len() > SMALL_REQUEST_KEYS_MAX;
     let kind = if is_bulk { MissKind::Write } else { MissKind::Scan };
     scheduler.cache_filler().on_misses(read.ctx, latched.reader.take_cache_misses(), kind);
-    let waits = outcome.entries.is_empty() && props.on_conflict == OnConflict::Wait;
     if let Some(gap) = outcome.locked.last().filter(|_| waits && outcome.blocked.is_some()) {
         scheduler.lock_wait().on_scan_waiting(read.start_ts, &gap.encoded());
     }
     let locks: Vec<RangeLock> = outcome.locked.into_iter().map(|span| read.range_lock(span)).collect();
     scheduler.range_locks().lock_ranges(
-        &latched,
+        latched,
         &RangeLocks::new(read.start_ts, &locks),
         read.range_holder(scan.shared),
     )?;

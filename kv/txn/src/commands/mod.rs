@@ -1,8 +1,9 @@
 //! Transactional commands, one file per RPC. Each translates a request into actions and their results into a
 //! response.
 //!
-//! A command returns a boxed future, so that its code is compiled, and its helpers are inlined, in this
-//! crate.
+//! A command that writes returns a boxed future, so that its code is compiled, and its helpers are inlined, in
+//! this crate. Reads and locking reads seldom wait, so they return a
+//! [`MaybeReady`](rutile_base::future::MaybeReady).
 
 mod batch_rollback;
 mod check_secondary_locks;
@@ -19,8 +20,11 @@ mod resolve_lock;
 mod txn_heart_beat;
 mod update_locks;
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::Context;
 
 pub use self::batch_rollback::batch_rollback;
 pub use self::check_secondary_locks::check_secondary_locks;
@@ -45,6 +49,12 @@ pub use self::txn_heart_beat::txn_heart_beat;
 pub use self::update_locks::update_locks;
 use super::error::{Error, Result};
 use crate::mvcc::key::Key;
+
+/// Returns the context of a request, or the default if it has none.
+fn context_of(context: &Option<Context>) -> &Context {
+    static NO_CONTEXT: LazyLock<Context> = LazyLock::new(Context::default);
+    context.as_ref().unwrap_or_else(|| &NO_CONTEXT)
+}
 
 fn keys(raw: &[Bytes]) -> Vec<Key> {
     raw.iter().map(Key::from_raw).collect()

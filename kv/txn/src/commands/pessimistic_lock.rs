@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{
     Assertion, Context, KeyError, LockInfo, Mutation, Op, PessimisticLockKeyResult,
@@ -49,7 +50,7 @@ pub fn pessimistic_lock(
     scheduler: &Scheduler,
     req: PessimisticLockRequest,
 ) -> BoxFuture<'_, Result<PessimisticLockResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let deadline = wait_deadline(req.wait_timeout);
         let force = req.wake_up_mode() == PessimisticLockWakeUpMode::WakeUpModeForceLock;
         let command = parse_request(req)?;

@@ -1,6 +1,7 @@
 //! The `KVPessimisticRollback` command.
 
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Context, PessimisticRollbackRequest, PessimisticRollbackResponse};
 
@@ -29,7 +30,7 @@ pub fn pessimistic_rollback_where<'a>(
     req: &'a PessimisticRollbackRequest,
     filter: fn(&[u8]) -> bool,
 ) -> BoxFuture<'a, Result<PessimisticRollbackResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let ctx = req.context.clone().unwrap_or_default();
         let start_ts = Timestamp(req.start_version);
         let for_update_ts = Timestamp(req.for_update_ts);

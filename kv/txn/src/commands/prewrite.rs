@@ -1,7 +1,8 @@
 //! The `KvPrewrite` command: the first phase of two-phase commit, async commit, and one-phase commit.
 
 use futures::future::BoxFuture;
-use rutile_kv_engine::test_assert;
+use rutile_base::future::boxed;
+use rutile_kv_engine::{in_unit_tests, test_assert};
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::{Context, KeyError, PrewriteRequest, PrewriteResponse};
@@ -16,6 +17,7 @@ use crate::actions::validate_locks::validate_pending_versions;
 use crate::cache_fill::MissKind;
 use crate::error::{Error, Result};
 use crate::lock_manager::concurrency::InFlightLocks;
+use crate::lock_manager::span::{KeySpan, successor};
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::scheduler::locking::RangeLocks;
@@ -24,6 +26,11 @@ use crate::scheduler::{LatchedCommand, Scheduler};
 
 /// Maximum number of keys in a pipelined commit, and in a prewrite whose cache misses lead to fills.
 const SMALL_TXN_KEYS_MAX: usize = 16;
+
+/// Returns the number of keys from which a request handles them as a span.
+fn span_keys_min() -> usize {
+    if in_unit_tests!() { 2 } else { 32 }
+}
 
 /// The outcome of a whole prewrite request.
 enum PrewriteOutcome {
@@ -43,9 +50,9 @@ enum PrewriteOutcome {
 ///
 /// Fails with `WriteConflict`, `AlreadyExists`, `AssertionFailed`, `PessimisticLockNotFound`, `LockLost`
 /// or `BelowSafePoint`, or on a region error. Conflicting locks are returned in the response.
-pub fn prewrite(scheduler: &Scheduler, req: PrewriteRequest) -> BoxFuture<'_, Result<PrewriteResponse>> {
-    Box::pin(async move {
-        let ctx = req.context.clone().unwrap_or_default();
+pub fn prewrite(scheduler: &Scheduler, mut req: PrewriteRequest) -> BoxFuture<'_, Result<PrewriteResponse>> {
+    boxed(|| async move {
+        let ctx = req.context.take().unwrap_or_default();
         let use_async_commit = req.use_async_commit;
         let (ranges, other_ranges) =
             scheduler.range_locks().split_range_locks(&ctx, Timestamp(req.start_version), &req.range_locks);
@@ -63,13 +70,17 @@ pub fn prewrite(scheduler: &Scheduler, req: PrewriteRequest) -> BoxFuture<'_, Re
             // Whatever is written into the ranges after their validation must not commit earlier.
             scheduler.timestamps().observe_ts(props.min_commit_ts.prev().max(props.for_update_ts)).await?;
         }
+        let locked_span = locked_span(scheduler, &ctx, props.start_ts, &mutations).filter(|_| !is_pipelined);
         let (mut latched, outcome, records) = loop {
             let keys = mutations.iter().map(|m| &m.key);
             let mut latched = if is_pipelined {
                 scheduler.start_pipelined(&ctx, keys, true).await?
             } else {
-                scheduler.start_with_range_locks(&ctx, keys, &ranges).await?
+                scheduler.start_with_range_locks(&ctx, keys, locked_span.clone(), &ranges).await?
             };
+            if let Some(span) = &locked_span {
+                latched.reader.find_contended_keys(props.start_ts, span)?;
+            }
             if props.kind != CommitKind::TwoPhase {
                 scheduler.timestamps().sync_max_ts(latched.snapshot()).await?;
             }
@@ -137,6 +148,27 @@ pub fn prewrite(scheduler: &Scheduler, req: PrewriteRequest) -> BoxFuture<'_, Re
     })
 }
 
+/// Returns the raw span of the last keys of a sorted request, if there are many and the transaction has locked
+/// that whole span exclusively, as a statement that changes a range of rows has. Rows sort after the entries
+/// of their indexes.
+///
+/// The request latches and examines this span as a whole instead of key by key. That would be correct for any
+/// span, but only here does it delay no other writer.
+fn locked_span(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    start_ts: Timestamp,
+    mutations: &[Mutation],
+) -> Option<KeySpan> {
+    let last = &mutations.last().filter(|_| mutations.len() >= span_keys_min())?.key;
+    let start = scheduler.memory_locks().exclusive_range_start(ctx.region_id(), start_ts, last.encoded())?;
+    let locked = &mutations[mutations.partition_point(|mutation| *mutation.key.encoded() < start[..])..];
+    if locked.len() < span_keys_min() {
+        return None;
+    }
+    KeySpan::new(locked[0].key.raw(), &successor(last.raw()))
+}
+
 /// Prewrites all keys, falling back to two-phase commit if necessary, and validates the range locks of a
 /// one-phase commit. The locks in other regions can be validated only if this store still holds them.
 fn try_prewrite(
@@ -175,7 +207,13 @@ fn prewrite_all(
 ) -> Result<PrewriteOutcome> {
     let mut txn = MvccTxn::with_capacity(mutations.len());
     let mut in_flight = scheduler.concurrency().in_flight();
-    let mut one_phase: Vec<OnePhaseLock> =
+    if let [first, .., last] = mutations
+        && mutations.len() >= span_keys_min()
+        && props.kind != CommitKind::TwoPhase
+    {
+        in_flight.begin_batch(&first.key, &last.key, mutations.len());
+    }
+    let mut one_phase: Vec<OnePhaseLock<'_>> =
         Vec::with_capacity(if props.kind == CommitKind::OnePhase { mutations.len() } else { 0 });
     let mut min_commit_ts = Timestamp::ZERO;
     let mut locked = Vec::new();

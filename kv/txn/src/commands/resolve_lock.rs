@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CommandPri, Context, ResolveLockRequest, ResolveLockResponse};
 
@@ -49,7 +50,7 @@ pub fn resolve_lock_where<'a>(
     req: &'a ResolveLockRequest,
     filter: fn(&[u8]) -> bool,
 ) -> BoxFuture<'a, Result<ResolveLockResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let ctx = req.context.clone().unwrap_or_default();
         let statuses: Statuses = if req.start_version == 0 {
             req.txn_infos.iter().map(|t| (Timestamp(t.txn), Timestamp(t.status))).collect()

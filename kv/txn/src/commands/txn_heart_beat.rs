@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{TxnHeartBeatRequest, TxnHeartBeatResponse};
 
@@ -20,7 +21,7 @@ pub fn txn_heart_beat<'a>(
     scheduler: &'a Scheduler,
     req: &'a TxnHeartBeatRequest,
 ) -> BoxFuture<'a, Result<TxnHeartBeatResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let ctx = req.context.clone().unwrap_or_default();
         let primary = Key::from_raw(&req.primary_lock);
         let start_ts = Timestamp(req.start_version);

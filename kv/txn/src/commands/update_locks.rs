@@ -1,6 +1,7 @@
 //! The `KvUpdateLocks` command.
 
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::update_locks_request::Action;
 use rutile_proto::kvrpcpb::{UpdateLocksRequest, UpdateLocksResponse};
@@ -22,7 +23,7 @@ pub fn update_locks<'a>(
     scheduler: &'a Scheduler,
     req: &'a UpdateLocksRequest,
 ) -> BoxFuture<'a, Result<UpdateLocksResponse>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let ctx = req.context.clone().unwrap_or_default();
         let start_ts = Timestamp(req.start_version);
         let action = Action::try_from(req.action).map_err(|e| Error::InvalidRequest(e.to_string()))?;
@@ -30,7 +31,7 @@ pub fn update_locks<'a>(
         let ranges = RangeLocks::new(start_ts, &req.range_locks);
         // Whatever is written after this request commits later, even if the locks are gone by then.
         scheduler.timestamps().observe_ts(Timestamp(req.commit_version)).await?;
-        let mut latched = scheduler.start_with_range_locks(&ctx, keys.iter(), &ranges).await?;
+        let mut latched = scheduler.start_with_range_locks(&ctx, keys.iter(), None, &ranges).await?;
         validate_pending_versions(&mut latched.reader, &req.pending_versions, start_ts, |key| {
             keys.contains(key)
         })?;

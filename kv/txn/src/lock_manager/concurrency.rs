@@ -28,11 +28,16 @@ const CORES_PER_STRIPE: usize = 2;
 const STRIPES_MAX: usize = 16;
 /// Number of queues among which the waiting readers are divided by key.
 const WAIT_QUEUE_COUNT: usize = 64;
-/// Number of locks that a request puts in the shards before it starts a batch, which every read has to
-/// search.
-const SHARDED_LOCKS_MAX: usize = 128;
 
-type SharedBatch = Arc<Mutex<InFlightBatch>>;
+/// The in-flight locks of a large request.
+struct SpannedBatch {
+    /// The encoded bounds of all keys that the batch may get, both inclusive. Most reads are outside.
+    first: Vec<u8>,
+    last: Vec<u8>,
+    locks: Mutex<InFlightBatch>,
+}
+
+type SharedBatch = Arc<SpannedBatch>;
 
 struct InFlightEntry {
     raw_key: Bytes,
@@ -132,12 +137,20 @@ impl ConcurrencyManager {
         InFlightLocks { manager: self.clone(), locks: Vec::new(), batch: None }
     }
 
-    /// Returns the values that `find` returns for the batches.
-    fn search_batches<T>(&self, find: impl Fn(&InFlightBatch) -> Option<T>) -> Vec<T> {
+    /// Returns the values that `find` returns for the batches that may have keys in `[start, end]` (encoded
+    /// keys; an empty end means unbounded).
+    fn search_batches<T>(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        find: impl Fn(&InFlightBatch) -> Option<T>,
+    ) -> Vec<T> {
         if self.0.batch_count.load(Ordering::SeqCst) == 0 {
             return Vec::new();
         }
-        self.0.batches.read().iter().filter_map(|batch| find(&batch.lock())).collect()
+        let overlaps =
+            |batch: &&SharedBatch| *start <= batch.last[..] && (end.is_empty() || batch.first[..] <= *end);
+        self.0.batches.read().iter().filter(overlaps).filter_map(|batch| find(&batch.locks.lock())).collect()
     }
 
     fn change_batches(&self, change: impl FnOnce(&mut Vec<SharedBatch>)) {
@@ -150,8 +163,11 @@ impl ConcurrencyManager {
     #[must_use]
     pub fn blocking_lock(&self, key: &Key, read_ts: Timestamp, bypass: &[u64]) -> Option<LockInfo> {
         let is_read = |encoded: &[u8]| encoded == key.encoded();
-        if let Some((_, info)) =
-            self.search_batches(|batch| batch.blocking(key.encoded(), is_read, read_ts, bypass)).pop()
+        if let Some((_, info)) = self
+            .search_batches(key.encoded(), key.encoded(), |batch| {
+                batch.blocking(key.encoded(), is_read, read_ts, bypass)
+            })
+            .pop()
         {
             return Some(info);
         }
@@ -178,7 +194,8 @@ impl ConcurrencyManager {
                 .find_map(|(_, entry)| Some((&entry.raw_key, entry.blocking(read_ts, bypass)?)))?;
             Some((Key::from_raw(raw_key), lock.to_info(raw_key.clone())))
         };
-        let batched = self.search_batches(|batch| batch.blocking(start, is_read, read_ts, bypass));
+        let batched =
+            self.search_batches(start, end, |batch| batch.blocking(start, is_read, read_ts, bypass));
         let sharded = self.0.shards.indexes_of_range(start, end).filter_map(first_in);
         sharded.chain(batched).min_by(|a, b| a.0.encoded().cmp(b.0.encoded()))
     }
@@ -190,7 +207,7 @@ impl ConcurrencyManager {
         let smallest = |shard: &Shard| {
             shard.lock_unless_empty()?.values().flat_map(|entry| &entry.locks).map(|lock| bound(lock)).min()
         };
-        let batched = self.search_batches(|batch| batch.locks().iter().map(&bound).min());
+        let batched = self.search_batches(b"", b"", |batch| batch.locks().iter().map(&bound).min());
         self.0.shards.iter().filter_map(smallest).chain(batched).min()
     }
 
@@ -210,29 +227,36 @@ impl ConcurrencyManager {
 }
 
 impl InFlightLocks {
+    /// Announces about `count` keys from `first` to `last` in ascending order. Their locks are kept in a list
+    /// of their own, which is cheaper than the shards, but which every read has to consider.
+    pub fn begin_batch(&mut self, first: &Key, last: &Key, count: usize) {
+        let batch = Arc::new(SpannedBatch {
+            first: first.encoded().to_vec(),
+            last: last.encoded().to_vec(),
+            locks: Mutex::new(InFlightBatch::with_capacity(count, count * last.encoded().len())),
+        });
+        self.manager.change_batches(|batches| batches.push(Arc::clone(&batch)));
+        assert!(self.batch.replace(batch).is_none(), "a request has one batch");
+    }
+
     /// Publishes `lock` to readers and raises its `min_commit_ts` above every read served so far.
     pub fn add(&mut self, key: &Key, lock: &mut Lock) {
         let value = lock.short_value.take();
-        if self.locks.len() < SHARDED_LOCKS_MAX || !self.add_to_batch(key, lock) {
+        if !self.add_to_batch(key, lock) {
             self.add_to_shard(key, lock);
         }
         lock.short_value = value;
     }
 
-    /// Returns false if the key is out of order.
+    /// Returns false if there is no batch, or the key is not the next in its order.
     fn add_to_batch(&mut self, key: &Key, lock: &mut Lock) -> bool {
-        let manager = &self.manager;
-        let batch = self.batch.get_or_insert_with(|| {
-            let batch = SharedBatch::default();
-            manager.change_batches(|batches| batches.push(Arc::clone(&batch)));
-            batch
-        });
-        let mut batch = batch.lock();
-        if !batch.accepts(key) {
+        let Some(batch) = &self.batch else { return false };
+        let mut locks = batch.locks.lock();
+        if !locks.accepts(key, &batch.first) || *key.encoded() > batch.last[..] {
             return false;
         }
-        manager.raise_min_commit_ts(lock);
-        batch.push(key, lock);
+        self.manager.raise_min_commit_ts(lock);
+        locks.push(key, lock);
         true
     }
 
@@ -253,7 +277,7 @@ impl InFlightLocks {
     /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.locks.is_empty()
+        self.locks.is_empty() && self.batch.as_ref().is_none_or(|batch| batch.locks.lock().locks().is_empty())
     }
 
     /// Removes all locks of this set and wakes waiting readers.
@@ -329,6 +353,7 @@ mod tests {
         let manager = ConcurrencyManager::default();
         let key = |number: u32| Key::from_raw(&Bytes::from(format!("{number:04}")));
         let mut in_flight = manager.in_flight();
+        in_flight.begin_batch(&key(2), &key(800), 400);
         // The last key is out of order.
         for number in (1..=400).map(|half| half * 2).chain([501]) {
             manager.update_max_ts(Timestamp(u64::from(number / 100 * 100)));
@@ -378,6 +403,12 @@ mod tests {
         let mut list = Vec::<(Bytes, u64)>::new();
         for (keys, start_ts, stays) in requests {
             let mut set = manager.in_flight();
+            // The keys are in any order, so some are left out of the batch.
+            if let [first, .., last] = &keys[..]
+                && start_ts % 2 == 0
+            {
+                set.begin_batch(&Key::from_raw(first), &Key::from_raw(last), keys.len());
+            }
             for key in keys {
                 set.add(&Key::from_raw(key), &mut lock(*start_ts));
                 if *stays {

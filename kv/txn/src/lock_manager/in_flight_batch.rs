@@ -10,7 +10,6 @@ use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 
 /// Locks in ascending key order.
-#[derive(Default)]
 pub(super) struct InFlightBatch {
     /// The concatenated encoded keys.
     keys: Vec<u8>,
@@ -21,9 +20,21 @@ pub(super) struct InFlightBatch {
 }
 
 impl InFlightBatch {
-    /// Returns whether `key` is greater than all keys of the batch.
-    pub fn accepts(&self, key: &Key) -> bool {
-        self.entries.last().is_none_or(|(last, _)| self.keys[last.clone()] < *key.encoded())
+    /// Creates a batch with room for `count` keys of `key_bytes` in total.
+    pub fn with_capacity(count: usize, key_bytes: usize) -> InFlightBatch {
+        InFlightBatch {
+            keys: Vec::with_capacity(key_bytes),
+            entries: Vec::with_capacity(count),
+            locks: Vec::new(),
+        }
+    }
+
+    /// Returns whether `key` is greater than all keys of the batch, and at least `first`.
+    pub fn accepts(&self, key: &Key, first: &[u8]) -> bool {
+        match self.entries.last() {
+            Some((last, _)) => self.keys[last.clone()] < *key.encoded(),
+            None => first <= key.encoded(),
+        }
     }
 
     /// Appends a key that the batch [accepts](InFlightBatch::accepts).

@@ -94,11 +94,8 @@ impl Inner {
 impl Latches {
     /// Acquires the latches of `keys`, waiting for their current holders.
     pub async fn acquire<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> LatchGuard {
-        let mut hashes: SmallVec<[u64; 8]> = keys.map(|k| self.0.hasher.hash_one(k)).collect();
-        hashes.sort_unstable();
-        hashes.dedup();
-        let mut guard =
-            LatchGuard { latches: Arc::clone(&self.0), hashes: SmallVec::with_capacity(hashes.len()) };
+        let hashes = self.hashes_of(keys);
+        let mut guard = self.empty_guard(hashes.len());
         for hash in hashes {
             if let Some(receiver) = self.0.take_or_queue(hash) {
                 // The sender is only consumed by passing the latch on.
@@ -108,6 +105,34 @@ impl Latches {
             guard.hashes.push(hash);
         }
         guard
+    }
+
+    /// Acquires the latches of `keys` if all of them are free.
+    pub fn try_acquire<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Option<LatchGuard> {
+        let hashes = self.hashes_of(keys);
+        let mut guard = self.empty_guard(hashes.len());
+        for hash in hashes {
+            match self.0.shard(hash).lock().entry(hash) {
+                Entry::Occupied(_) => return None,
+                Entry::Vacant(free) => free.insert(Waiters::new()),
+            };
+            guard.hashes.push(hash);
+        }
+        Some(guard)
+    }
+
+    /// Returns the distinct hashes of `keys`, in ascending order.
+    fn hashes_of<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> SmallVec<[u64; 8]> {
+        let mut hashes: SmallVec<[u64; 8]> = keys.map(|key| self.0.hasher.hash_one(key)).collect();
+        if hashes.len() > 1 {
+            hashes.sort_unstable();
+            hashes.dedup();
+        }
+        hashes
+    }
+
+    fn empty_guard(&self, capacity: usize) -> LatchGuard {
+        LatchGuard { latches: Arc::clone(&self.0), hashes: SmallVec::with_capacity(capacity) }
     }
 }
 

@@ -334,6 +334,12 @@ impl LockWaitQueues {
         Some(WaitHandle { lock_wait: self.clone(), key, ticket, signal, is_parked: false })
     }
 
+    /// Returns whether a transaction has a parked request, which its next request may resume.
+    #[must_use]
+    pub fn has_parked(&self, start_ts: Timestamp) -> bool {
+        self.waiter_count() > 0 && self.0.state.lock().parked.contains_key(&start_ts)
+    }
+
     /// Returns whether any request waits for `key`.
     #[must_use]
     pub fn has_waiters(&self, key: &Key) -> bool {

@@ -9,11 +9,13 @@
 //! by its latch.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rutile_base::memory::{self, Pressure};
@@ -141,6 +143,19 @@ impl MemoryLocks {
         keys.iter()
             .map(Key::encoded)
             .any(|key| state.locks.contains_key(key) || !state.ranges.holders(key).is_empty())
+    }
+
+    /// Returns the encoded key from which a transaction's exclusive range locks reach up to the encoded `key`
+    /// without a gap, if they cover it. The result may be outdated, and belong to any term.
+    #[must_use]
+    pub fn exclusive_range_start(
+        &self,
+        region_id: RegionId,
+        start_ts: Timestamp,
+        key: &[u8],
+    ) -> Option<Bytes> {
+        let shared = self.0.regions.get(&region_id).map(|state| Arc::clone(state.value()))?;
+        shared.lock().ranges.exclusive_start(start_ts, key)
     }
 
     /// Moves the locks of a region that this store leads in `term` to the regions that it was split into.
@@ -419,7 +434,7 @@ impl RegionView {
     /// # Errors
     ///
     /// Fails with a region error if the view is stale.
-    pub fn encode_ranges(&self) -> Result<bytes::Bytes> {
+    pub fn encode_ranges(&self) -> Result<Bytes> {
         self.with_ranges(|ranges| ranges.encode()).ok_or_else(stale_view)
     }
 
@@ -481,34 +496,39 @@ impl RegionView {
         self.inner.bytes.load(Ordering::Relaxed) >= quota_bytes / 2
     }
 
-    /// Sets or replaces a transaction's lock on a key. Returns false if the lock must be replicated instead:
-    /// the quota is exceeded, the view is stale, or a handover is being prepared.
+    /// Sets or replaces each lock of a transaction on its key. Returns false, and sets none, if the locks must
+    /// be replicated instead: the quota is exceeded, the view is stale, or a handover is being prepared.
     #[must_use]
-    pub fn put(&self, key: &Key, lock: Lock) -> bool {
+    pub fn put<'a>(&self, locks: impl IntoIterator<Item = (&'a Key, &'a Lock)>) -> bool {
         if self.inner.bytes.load(Ordering::Relaxed) + ENTRY_OVERHEAD_BYTES
             > key_quota_bytes(memory::pressure())
         {
             return false;
         }
         // Check and insert under one mutex, so that the region cannot be closed in between.
-        let term = self.term;
-        let version = self.version;
         let mut state = self.state.lock();
-        if (state.term, state.version) != (term, version) || state.is_closed() {
+        if (state.term, state.version) != (self.term, self.version) || state.is_closed() {
             return false;
         }
-        let encoded = key.encoded();
-        let before = state.locks.get(encoded);
-        let mut key_locks = before.map(|stored| decode(stored)).unwrap_or_default();
-        key_locks.retain(|old| old.start_ts != lock.start_ts);
-        key_locks.push(lock);
-        let stored: EncodedLocks = locks_to_bytes(&key_locks).into();
-        let before = before.map_or(0, |stored| cost(encoded, stored));
-        let after = cost(encoded, &stored);
-        state.locks.insert(encoded.into(), stored);
-        drop(state);
-        self.inner.bytes.fetch_add(after, Ordering::Relaxed);
-        self.inner.bytes.fetch_sub(before, Ordering::Relaxed);
+        let mut added_bytes = 0;
+        let mut freed_bytes = 0;
+        for (key, lock) in locks {
+            let encoded = key.encoded();
+            let stored = match state.locks.entry(EncodedKey::from_slice(encoded)) {
+                Entry::Vacant(entry) => entry.insert(locks_to_bytes(std::slice::from_ref(lock)).into()),
+                Entry::Occupied(entry) => {
+                    let stored = entry.into_mut();
+                    freed_bytes += cost(encoded, stored);
+                    let mut key_locks = decode(stored);
+                    key_locks.retain(|old| old.start_ts != lock.start_ts);
+                    key_locks.push(lock.clone());
+                    *stored = locks_to_bytes(&key_locks).into();
+                    stored
+                }
+            };
+            added_bytes += cost(encoded, stored);
+        }
+        self.inner.bytes.fetch_add(added_bytes.wrapping_sub(freed_bytes), Ordering::Relaxed);
         true
     }
 
@@ -566,13 +586,13 @@ mod tests {
         let key = Key::from_raw(&Bytes::from_static(b"k"));
         let lock = Lock::new(LockType::Pessimistic, Bytes::from_static(b"k"), Timestamp(1), 10);
         let old = table.view(&region(1, b""), 5);
-        assert!(old.put(&key, lock.clone()));
+        assert!(old.put([(&key, &lock)]));
         assert_eq!(table.view(&region(1, b""), 5).get(key.encoded())[..], *std::slice::from_ref(&lock));
         assert_eq!(table.view(&region(1, b""), 5).scan(b"", b"", 0, |_| true).len(), 1);
         assert!(table.bytes() > 0);
         assert!(table.view(&region(1, b""), 6).get(key.encoded()).is_empty());
         assert_eq!(table.bytes(), 0);
-        assert!(!old.put(&key, lock), "an outdated view must not add locks");
+        assert!(!old.put([(&key, &lock)]), "an outdated view must not add locks");
     }
 
     #[test]
@@ -582,7 +602,7 @@ mod tests {
         let z = Key::from_raw(&Bytes::from_static(b"z"));
         let lock = Lock::new(LockType::Pessimistic, Bytes::from_static(b"a"), Timestamp(1), 10);
         let view = table.view(&region(1, b""), 5);
-        assert!(view.put(&a, lock.clone()) && view.put(&z, lock));
+        assert!(view.put([(&a, &lock)]) && view.put([(&z, &lock)]));
         let view = table.view(&region(2, b"m"), 5);
         assert_eq!(view.get(a.encoded()).len(), 1);
         assert!(view.get(z.encoded()).is_empty());
@@ -597,7 +617,7 @@ mod tests {
         let z = Key::from_raw(&Bytes::from_static(b"z"));
         let lock = Lock::new(LockType::Pessimistic, Bytes::from_static(b"a"), Timestamp(1), 10);
         let old = table.view(&region(1, b""), 9);
-        assert!(old.put(&a, lock.clone()) && old.put(&z, lock.clone()));
+        assert!(old.put([(&a, &lock)]) && old.put([(&z, &lock)]));
         let left = Arc::new(metapb::Region { id: 2, ..region(2, b"m") });
         let right = Arc::new(metapb::Region { start_key: Bytes::from_static(b"m"), ..region(2, b"") });
         let split = |term| {
@@ -613,13 +633,13 @@ mod tests {
         split(Some(9));
         assert_eq!(table.view(&left, FIRST_TERM).get(a.encoded())[..], *std::slice::from_ref(&lock));
         assert_eq!(table.view(&right, 9).get(z.encoded())[..], *std::slice::from_ref(&lock));
-        assert!(!old.put(&a, lock.clone()), "a view from before the split adds nothing");
+        assert!(!old.put([(&a, &lock)]), "a view from before the split adds nothing");
         // The command that holds the lock started before the split and finishes after it.
         old.remove(a.encoded(), Timestamp(1));
         assert!(table.view(&left, FIRST_TERM).get(a.encoded()).is_empty());
         // Another leader may have granted the key to another transaction.
         let view = table.view(&left, FIRST_TERM);
-        assert!(view.put(&a, lock));
+        assert!(view.put([(&a, &lock)]));
         assert!(table.view(&left, FIRST_TERM + 1).get(a.encoded()).is_empty());
         table.on_region_event(&RegionEvent::LostLeader { region: right, term: 10 });
         assert_eq!(table.bytes(), 0);
@@ -664,7 +684,7 @@ mod tests {
                 let bound = |i: u64| Bytes::copy_from_slice(key(i).encoded());
                 let parent = metapb::Region { id: i, start_key: bound(i), ..region(i, b"") };
                 let lock = Lock::new(LockType::Pessimistic, Bytes::from_static(b"a"), Timestamp(1), 10);
-                assert!(table.view(&parent, FIRST_TERM).put(&key(i + 1), lock));
+                assert!(table.view(&parent, FIRST_TERM).put([(&key(i + 1), &lock)]));
                 let child = metapb::Region { id: i + 1, start_key: bound(i + 1), ..region(i + 1, b"") };
                 let parent = metapb::Region { end_key: bound(i + 1), ..parent };
                 let regions = vec![Arc::new(child), Arc::new(parent)];

@@ -1,7 +1,10 @@
 //! Range latches: make a locking scan atomic with respect to the commands on keys in its range.
 //!
 //! Every command registers its keys here once it holds their [latches](super::latch), and a scan registers
-//! its range. A request waits for the earlier requests that it overlaps, whether they run or wait, so neither
+//! its range. So does a command that writes many keys of a range that its transaction has locked; those keys
+//! then need no latches of their own.
+//!
+//! A request waits for the earlier requests that it overlaps, whether they run or wait, so neither
 //! scans nor writers starve. Two requests without a range never conflict. No request needs a key latch after
 //! it has registered, so there are no deadlocks.
 //!
@@ -124,14 +127,19 @@ impl Default for RangeLatches {
 
 impl RangeLatches {
     /// Registers raw `keys` and a raw `range`, and waits for the earlier requests that conflict. Cancel-safe.
-    pub async fn acquire(&self, mut keys: SmallVec<[Bytes; 2]>, range: Option<KeySpan>) -> RangeLatchGuard {
-        keys.sort_unstable();
-        let (guard, waiting) = self.register(Arc::new(Request { keys, range }));
+    pub async fn acquire(&self, keys: SmallVec<[Bytes; 2]>, range: Option<KeySpan>) -> RangeLatchGuard {
+        let (guard, waiting) = self.register(keys, range);
         for granted in waiting {
             // The sender stays registered for as long as the guard exists.
             let _ = granted.await;
         }
         guard
+    }
+
+    /// Like [`RangeLatches::acquire`], but returns `None` instead of waiting.
+    pub fn try_acquire(&self, keys: SmallVec<[Bytes; 2]>, range: Option<KeySpan>) -> Option<RangeLatchGuard> {
+        let (guard, waiting) = self.register(keys, range);
+        waiting.is_empty().then_some(guard)
     }
 
     /// Returns the indexes of a request's shards, in ascending order.
@@ -154,7 +162,14 @@ impl RangeLatches {
     }
 
     /// Adds a request to its shards. Returns a receiver for each shard in which it has to wait.
-    fn register(&self, request: Arc<Request>) -> (RangeLatchGuard, Vec<oneshot::Receiver<()>>) {
+    fn register(
+        &self,
+        mut keys: SmallVec<[Bytes; 2]>,
+        range: Option<KeySpan>,
+    ) -> (RangeLatchGuard, Vec<oneshot::Receiver<()>>) {
+        // The keys of a large command are sorted, apart from one at the end, which a merge sort exploits.
+        keys.sort();
+        let request = Arc::new(Request { keys, range });
         let indexes = self.shards_of(&request);
         let mut guard = RangeLatchGuard { latches: self.clone(), entries: SmallVec::new() };
         let mut waiting = Vec::new();

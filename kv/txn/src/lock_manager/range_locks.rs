@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::ops::Bound;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
@@ -359,6 +360,16 @@ impl RangeLockTable {
             (counts != [0; 2]).then(|| txn.holder(*start_ts, shared))
         };
         self.txns.iter().filter_map(holder).collect()
+    }
+
+    /// Returns the key from which a transaction's exclusive locks reach up to `key` without a gap, if they
+    /// cover it.
+    #[must_use]
+    pub fn exclusive_start(&self, start_ts: Timestamp, key: &[u8]) -> Option<Bytes> {
+        let steps =
+            self.txns.get(&start_ts)?.coverage.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        let (start, _) = steps.rev().take_while(|(_, counts)| counts[EXCLUSIVE] > 0).last()?;
+        Some(start.clone())
     }
 
     /// Returns whether another transaction's lock would block a scan of `span` if a key existed under it.

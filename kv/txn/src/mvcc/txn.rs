@@ -114,6 +114,15 @@ impl MvccTxn {
         self.changes.modifies.is_empty() && self.changes.shared.is_empty() && self.changes.memory.is_empty()
     }
 
+    /// Returns whether all changes, if any, set in-memory locks.
+    #[must_use]
+    pub fn only_sets_memory_locks(&self) -> bool {
+        let TxnChanges { modifies, shared, memory, .. } = &self.changes;
+        modifies.is_empty()
+            && shared.is_empty()
+            && memory.iter().all(|change| matches!(change, MemoryLockChange::Put(..)))
+    }
+
     /// Returns the number of writes to replicate.
     #[must_use]
     pub fn modify_count(&self) -> usize {

@@ -6,7 +6,7 @@ use rutile_kv_raftstore::{FlowCounter, RegionSnapshot};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Context, IsolationLevel};
 
-use super::replica::{ReadScope, begin_replica_read, begin_scoped_read};
+use super::replica::{ReadScope, try_order_read};
 use crate::cache_fill::MissKind;
 use crate::error::Result;
 use crate::metrics;
@@ -119,16 +119,17 @@ fn count(is_hit: bool) {
 }
 
 /// Starts a read that the cache may serve. Returns `None` if the read's options rule out the cache.
+/// `has_waited` tells that the read has an [awaited snapshot](super), which has ordered it already.
 ///
 /// # Errors
 ///
-/// Fails if an in-flight lock blocks the read, the read timestamp is rejected, or the read index is not
-/// applied.
-pub async fn begin_cached_read(
+/// Fails with `MustWait`, or with a region error if the read index is of no use.
+pub fn begin_cached_read(
     scheduler: &Scheduler,
     ctx: &Context,
     options: &ReadOptions,
     scope: ReadScope<'_>,
+    has_waited: bool,
 ) -> Result<Option<CachedRead>> {
     let is_cacheable = !ctx.stale_read
         && (!ctx.replica_read || ctx.read_index.is_some())
@@ -140,9 +141,8 @@ pub async fn begin_cached_read(
     let Some(cache) = scheduler.version_caches().get(ctx.region_id()) else {
         return Ok(Some(CachedRead { cache: None, missed: Vec::new() }));
     };
-    match &ctx.read_index {
-        Some(read_index) => begin_replica_read(scheduler, ctx, read_index, options.ts).await?,
-        None => begin_scoped_read(scheduler, options, scope).await?,
+    if !has_waited {
+        try_order_read(scheduler, ctx, options, scope)?;
     }
     let flow = scheduler.raft().check_cached_read(ctx, &*cache);
     Ok(Some(CachedRead { cache: flow.map(|flow| (cache.view(ctx), flow)), missed: Vec::new() }))

@@ -1,5 +1,9 @@
 //! The read path: orders a read against in-flight writes, then serves it from the version cache, the leader
 //! or a follower.
+//!
+//! A read is a plain function that never waits, and fails with `MustWait` instead. The command then awaits
+//! [`read_snapshot`](replica::read_snapshot), which waits for whatever is missing, and calls the function again
+//! with that *awaited snapshot*.
 
 pub mod cached;
 pub mod peek;
@@ -9,6 +13,7 @@ use std::time::Duration;
 
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::LockInfo;
 
 use super::error::{Error, Result};
 use super::scheduler::Scheduler;
@@ -29,22 +34,55 @@ fn checks_in_flight_locks(options: &ReadOptions) -> bool {
     options.ts != Timestamp::MAX && options.isolation != rutile_proto::kvrpcpb::IsolationLevel::Rc
 }
 
-/// Returns the start timestamps of the locks that the read's options let it pass.
+/// The encoded keys that a read accesses.
+#[derive(Clone, Copy)]
+pub(crate) enum EncodedScope<'a> {
+    Keys(&'a [Key]),
+    /// The range `[lower, upper)`; an empty upper bound means unbounded.
+    Range(&'a [u8], &'a [u8]),
+}
+
+/// Returns the start timestamps of the locks that a read of a range passes.
 fn ignored_locks(options: &ReadOptions) -> Vec<u64> {
     options.bypass_locks.iter().chain(&options.access_locks).copied().collect()
 }
 
-/// Prepares a read: raises `max_ts` so that later commits are ordered after it, and waits for in-flight
-/// writes that it must see.
-pub(super) async fn begin_read(scheduler: &Scheduler, keys: &[Key], options: &ReadOptions) -> Result<()> {
-    scheduler.timestamps().observe_ts(options.ts).await?;
+/// Returns the first in-flight write that a read must wait for.
+fn blocking_lock(
+    scheduler: &Scheduler,
+    scope: EncodedScope<'_>,
+    options: &ReadOptions,
+) -> Option<(Key, LockInfo)> {
     if !checks_in_flight_locks(options) {
-        return Ok(());
+        return None;
     }
-    let bypass = &options.bypass_locks;
-    for key in keys {
-        let Some(info) = scheduler.concurrency().blocking_lock(key, options.ts, bypass) else { continue };
-        let released = scheduler.concurrency().wait_released(key, options.ts, bypass);
+    let concurrency = scheduler.concurrency();
+    match scope {
+        EncodedScope::Keys(keys) => keys.iter().find_map(|key| {
+            let info = concurrency.blocking_lock(key, options.ts, &options.bypass_locks)?;
+            Some((key.clone(), info))
+        }),
+        EncodedScope::Range(lower, upper) => {
+            concurrency.blocking_lock_in_range(lower, upper, options.ts, &ignored_locks(options))
+        }
+    }
+}
+
+/// Prepares a read: raises `max_ts` so that later commits are ordered after it, and waits for in-flight
+/// writes that it must see. Writes that begin meanwhile commit after the read, so they do not prolong the
+/// wait.
+pub(crate) async fn begin_read(
+    scheduler: &Scheduler,
+    scope: EncodedScope<'_>,
+    options: &ReadOptions,
+) -> Result<()> {
+    scheduler.timestamps().observe_ts(options.ts).await?;
+    while let Some((key, info)) = blocking_lock(scheduler, scope, options) {
+        let ignored = match scope {
+            EncodedScope::Keys(_) => options.bypass_locks.to_vec(),
+            EncodedScope::Range(..) => ignored_locks(options),
+        };
+        let released = scheduler.concurrency().wait_released(&key, options.ts, &ignored);
         if tokio::time::timeout(IN_FLIGHT_WAIT_TIMEOUT, released).await.is_err() {
             return Err(Error::locked(info));
         }
@@ -52,24 +90,11 @@ pub(super) async fn begin_read(scheduler: &Scheduler, keys: &[Key], options: &Re
     Ok(())
 }
 
-/// Like `begin_read`, for the encoded key range `[lower, upper)`.
-pub(super) async fn begin_range_read(
-    scheduler: &Scheduler,
-    lower: &[u8],
-    upper: &[u8],
-    options: &ReadOptions,
-) -> Result<()> {
-    scheduler.timestamps().observe_ts(options.ts).await?;
-    if !checks_in_flight_locks(options) {
-        return Ok(());
+/// Like [`begin_read`], but fails with `MustWait` instead of waiting.
+fn try_begin_read(scheduler: &Scheduler, scope: EncodedScope<'_>, options: &ReadOptions) -> Result<()> {
+    scheduler.timestamps().try_observe_ts(options.ts)?;
+    match blocking_lock(scheduler, scope, options) {
+        Some(_) => Err(Error::MustWait),
+        None => Ok(()),
     }
-    let ignored = ignored_locks(options);
-    let concurrency = scheduler.concurrency();
-    while let Some((key, info)) = concurrency.blocking_lock_in_range(lower, upper, options.ts, &ignored) {
-        let released = concurrency.wait_released(&key, options.ts, &ignored);
-        if tokio::time::timeout(IN_FLIGHT_WAIT_TIMEOUT, released).await.is_err() {
-            return Err(Error::locked(info));
-        }
-    }
-    Ok(())
 }

@@ -21,7 +21,7 @@ use rutile_proto::kvrpcpb::{
 };
 use rutile_proto::liveness::STALL_SUSPECTED;
 
-use super::{begin_range_read, begin_read, encoded_bound};
+use super::{EncodedScope, begin_read, encoded_bound, try_begin_read};
 use crate::error::{Error, Result};
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
@@ -35,6 +35,7 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(1500);
 const REGION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The keys that a read accesses.
+#[derive(Clone, Copy)]
 pub enum ReadScope<'a> {
     /// Individual keys.
     Keys(&'a [Key]),
@@ -83,55 +84,96 @@ pub async fn read_snapshot(
     options: &ReadOptions,
     scope: ReadScope<'_>,
 ) -> Result<RegionSnapshot> {
+    match try_read_snapshot(scheduler, ctx, options, scope) {
+        Err(Error::MustWait) => {}
+        result => return result,
+    }
+    if let Some(read_index) = &ctx.read_index {
+        catch_up(scheduler, read_index.region_id(), read_index.index, read_index.term).await?;
+        return Ok(scheduler.raft().local_snapshot(ctx)?);
+    }
+    if let Some(state) = follower_status(scheduler, ctx) {
+        return Box::pin(replica_snapshot(scheduler, ctx, options, &scope, &state)).await;
+    }
+    match scope {
+        ReadScope::Keys(keys) => begin_read(scheduler, EncodedScope::Keys(keys), options).await?,
+        ReadScope::Range(start, end) => {
+            let lower = encoded_bound(start);
+            let upper = encoded_bound(end);
+            begin_read(scheduler, EncodedScope::Range(&lower, &upper), options).await?;
+        }
+    }
+    scheduler.snapshot(ctx).await
+}
+
+/// Like [`read_snapshot`], but fails with `MustWait` instead of waiting.
+pub(crate) fn try_read_snapshot(
+    scheduler: &Scheduler,
+    ctx: &Context,
+    options: &ReadOptions,
+    scope: ReadScope<'_>,
+) -> Result<RegionSnapshot> {
     if (ctx.stale_read || ctx.replica_read) && scheduler.raft().is_stalled() {
         return Err(region_error::server_is_busy("the store's disk does not respond").into());
     }
     if ctx.stale_read {
         return scheduler.resolver().stale_snapshot(ctx, options.ts);
     }
-    if let Some(read_index) = &ctx.read_index {
-        begin_replica_read(scheduler, ctx, read_index, options.ts).await?;
-        return Ok(scheduler.raft().local_snapshot(ctx)?);
+    if ctx.read_index.is_none() && follower_status(scheduler, ctx).is_some() {
+        return Err(Error::MustWait);
     }
-    if ctx.replica_read
-        && let Some(state) = scheduler.raft().peer_status(ctx.region_id())
-        && !state.is_leader
-    {
-        return Box::pin(replica_snapshot(scheduler, ctx, options, &scope, &state)).await;
+    try_order_read(scheduler, ctx, options, scope)?;
+    match ctx.read_index {
+        Some(_) => Ok(scheduler.raft().local_snapshot(ctx)?),
+        None => scheduler.try_snapshot(ctx),
     }
-    begin_scoped_read(scheduler, options, scope).await?;
-    scheduler.snapshot(ctx).await
 }
 
-/// Performs the leader's checks before a read; see [`begin_read`].
-pub(crate) async fn begin_scoped_read(
+/// Returns the status of the local peer, if the request is a replica read and that peer is not the leader.
+fn follower_status(scheduler: &Scheduler, ctx: &Context) -> Option<PeerStatus> {
+    if !ctx.replica_read {
+        return None;
+    }
+    scheduler.raft().peer_status(ctx.region_id()).filter(|state| !state.is_leader)
+}
+
+/// Checks that this peer has applied all that a read must see, and fails with `MustWait` otherwise. A read
+/// without a read index must be served by the leader. The caller must validate the request's epoch
+/// afterwards.
+pub(crate) fn try_order_read(
     scheduler: &Scheduler,
+    ctx: &Context,
     options: &ReadOptions,
     scope: ReadScope<'_>,
 ) -> Result<()> {
-    match scope {
-        ReadScope::Keys(keys) => begin_read(scheduler, keys, options).await,
-        ReadScope::Range(start, end) => {
-            begin_range_read(scheduler, &encoded_bound(start), &encoded_bound(end), options).await
-        }
-    }
-}
-
-/// Checks that a read index covers a read at `ts`, and waits until it is applied. The caller must validate
-/// the request's epoch afterwards.
-pub(crate) async fn begin_replica_read(
-    scheduler: &Scheduler,
-    ctx: &Context,
-    read_index: &RegionReadIndex,
-    ts: Timestamp,
-) -> Result<()> {
+    let Some(read_index) = &ctx.read_index else {
+        return match scope {
+            ReadScope::Keys(keys) => try_begin_read(scheduler, EncodedScope::Keys(keys), options),
+            ReadScope::Range(start, end) => try_begin_read(
+                scheduler,
+                EncodedScope::Range(&encoded_bound(start), &encoded_bound(end)),
+                options,
+            ),
+        };
+    };
     let covers_read = read_index.region_id == ctx.region_id
         && read_index.epoch_version == ctx.region_epoch.unwrap_or_default().version
-        && ts.0 <= read_index.ts;
+        && options.ts.0 <= read_index.ts;
     if !covers_read {
         return Err(not_ready(ctx.region_id(), "the read index does not cover the read"));
     }
-    catch_up(scheduler, read_index.region_id(), read_index.index, read_index.term).await
+    check_applied(scheduler, read_index.region_id(), read_index.index)
+}
+
+/// Fails with `MustWait` unless the local peer of a region has applied a read index.
+fn check_applied(scheduler: &Scheduler, region_id: RegionId, index: u64) -> Result<()> {
+    if scheduler.raft().stalled_for() >= STALL_SUSPECTED {
+        return Err(region_error::server_is_busy("the store's disk does not respond").into());
+    }
+    match scheduler.raft().peer_status(region_id) {
+        Some(state) if state.applied_index >= index => Ok(()),
+        _ => Err(Error::MustWait),
+    }
 }
 
 /// Waits until the local peer of a region has applied a read index, whose entry has `term`.
@@ -140,11 +182,9 @@ pub(crate) async fn begin_replica_read(
 ///
 /// Fails with a region error if there is no such peer, it lags behind, or the store's disk seems to hang.
 pub async fn catch_up(scheduler: &Scheduler, region_id: RegionId, index: u64, term: u64) -> Result<()> {
-    if scheduler.raft().stalled_for() >= STALL_SUSPECTED {
-        return Err(region_error::server_is_busy("the store's disk does not respond").into());
-    }
-    if scheduler.raft().peer_status(region_id).is_some_and(|state| state.applied_index >= index) {
-        return Ok(());
+    match check_applied(scheduler, region_id, index) {
+        Err(Error::MustWait) => {}
+        result => return result,
     }
     let caught_up = scheduler.raft().catch_up(region_id, index, term);
     match Box::pin(tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up)).await {
@@ -220,11 +260,11 @@ pub async fn read_index(scheduler: &Scheduler, req: &ReadIndexRequest) -> Result
         // Update `max_ts` and check locks for all ranges before reading the index.
         for range in &req.ranges {
             let ready = match only_key(range) {
-                Some(key) => begin_read(scheduler, &[key], &options).await,
+                Some(key) => begin_read(scheduler, EncodedScope::Keys(&[key]), &options).await,
                 None => {
                     let start = encoded_bound(&range.start_key);
                     let end = encoded_bound(&range.end_key);
-                    begin_range_read(scheduler, &start, &end, &options).await
+                    begin_read(scheduler, EncodedScope::Range(&start, &end), &options).await
                 }
             };
             if let Err(error) = ready {
@@ -257,7 +297,7 @@ async fn region_read_index(scheduler: &Scheduler, ctx: &Context, ts: Timestamp) 
     // Both this check and the snapshot require the request's epoch version, so they see the same range.
     let (region, _) = scheduler.raft().check(ctx)?;
     let options = ReadOptions::for_ts(ts);
-    begin_range_read(scheduler, &region.start_key, &region.end_key, &options).await?;
+    begin_read(scheduler, EncodedScope::Range(&region.start_key, &region.end_key), &options).await?;
     let (index, term) = last_applied_entry(scheduler, ctx).await?;
     scheduler.timestamps().check_safe_point(ts)?;
     let epoch_version = region.region_epoch.unwrap_or_default().version;

@@ -40,7 +40,7 @@ impl RegionObserver for LockHandover {
         Some(Box::pin(async move {
             prepare_handover(&scheduler, &region).await.map_err(|error| match error.split() {
                 Ok(error) => region_error::other(error.abort),
-                Err(error) => error,
+                Err(error) => *error,
             })
         }))
     }
@@ -53,8 +53,8 @@ async fn prepare_handover(scheduler: &Scheduler, ctx: &Context) -> Result<Handov
     let raw = |bound: &Bytes| codec::decode_bytes_exact(bound).map(Bytes::from).unwrap_or_default();
     let range = KeySpan { start: raw(&region.start_key), end: raw(&region.end_key) };
     let latched = scheduler.start_with_range(ctx, std::iter::empty(), Some(range)).await?;
-    let state = latched.view.encode_ranges()?;
-    Ok(Handover { term: latched.snapshot.term(), state, guard: Box::new(latched.latches) })
+    let state = latched.reader.memory().encode_ranges()?;
+    Ok(Handover { term: latched.snapshot().term(), state, guard: Box::new(latched.latches) })
 }
 
 /// Replicates the region's in-memory key locks, and for a short time has new key locks replicated too.
@@ -75,7 +75,12 @@ async fn replicate_key_locks(scheduler: &Scheduler, ctx: &Context) -> Result<()>
             let latched = scheduler.start(ctx, keys.iter()).await?;
             let mut txn = MvccTxn::new();
             for key in keys {
-                latched.view.get(key.encoded()).into_iter().for_each(|lock| txn.put_memory_lock(key, lock));
+                latched
+                    .reader
+                    .memory()
+                    .get(key.encoded())
+                    .into_iter()
+                    .for_each(|lock| txn.put_memory_lock(key, lock));
             }
             scheduler.finish(ctx, latched, txn, None).await?;
         }

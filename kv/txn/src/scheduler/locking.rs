@@ -67,10 +67,11 @@ impl RangeLocks {
     ///
     /// Fails with `LockLost`.
     pub fn validate(&self, latched: &LatchedCommand) -> Result<()> {
-        let region = KeySpan::of_region(latched.snapshot.region());
+        let region = KeySpan::of_region(latched.snapshot().region());
         let start_ts = self.start_ts;
         let inside = self.locks.iter().filter_map(|(id, span)| Some((*id, span.intersection(&region)?)));
-        let mut lost = inside.flat_map(|(id, span)| latched.view.missing_range(start_ts, id, &span));
+        let mut lost =
+            inside.flat_map(|(id, span)| latched.reader.memory().missing_range(start_ts, id, &span));
         lost.next().map_or(Ok(()), |span| {
             let key = codec::decode_bytes_exact(&span.start).map(Bytes::from).unwrap_or_default();
             Err(Error::LockLost { start_ts, key })
@@ -85,12 +86,12 @@ impl LatchedCommand {
     ///
     /// Fails with a region error if it does not.
     pub fn check_range(&self, range: &KeySpan) -> Result<()> {
-        let region = self.snapshot.region();
+        let region = self.snapshot().region();
         let encoded = range.encoded();
         if encoded.is_within(region) {
             return Ok(());
         }
-        let outside = if self.snapshot.contains(&encoded.start) { &range.end } else { &range.start };
+        let outside = if self.snapshot().contains(&encoded.start) { &range.end } else { &range.start };
         Err(key_not_in_region(outside, region).into())
     }
 
@@ -117,7 +118,7 @@ impl RangeLockManager {
     /// Fails with `LockTableFull`, or with a region error if the region has changed since the snapshot.
     pub fn lock_ranges(&self, latched: &LatchedCommand, locks: &RangeLocks, holder: Holder) -> Result<()> {
         if !locks.locks.is_empty() {
-            latched.view.put_ranges(holder, &locks.locks)?;
+            latched.reader.memory().put_ranges(holder, &locks.locks)?;
             self.on_ranges_changed(locks);
         }
         Ok(())
@@ -248,6 +249,22 @@ pub fn enqueue(
     Ok(())
 }
 
+/// Like [`report_locks`], but fails with `MustWait` if there are locks or waiters to examine under a latch.
+pub(crate) fn try_report_locks(scheduler: &Scheduler, ctx: &Context, keys: &[Key]) -> Result<()> {
+    // Waiting for a commit in flight would most likely end in a write conflict.
+    if let Some(lock) =
+        keys.iter().find_map(|key| scheduler.concurrency().blocking_lock(key, Timestamp::MAX, &[]))
+    {
+        return Err(Error::locked(lock));
+    }
+    if scheduler.memory_locks().any_locked(ctx.region_id(), keys)
+        || keys.iter().any(|key| scheduler.lock_wait().has_waiters(key))
+    {
+        return Err(Error::MustWait);
+    }
+    Ok(())
+}
+
 /// Serves the in-memory part of `Context.report_locks` for a read of `keys` by transaction `start_ts`. The
 /// read must follow and check the stored records, to which an in-memory lock may move meanwhile.
 ///
@@ -261,16 +278,9 @@ pub async fn report_locks(
     start_ts: Timestamp,
     keys: &[Key],
 ) -> Result<()> {
-    // Waiting for a commit in flight would most likely end in a write conflict.
-    if let Some(lock) =
-        keys.iter().find_map(|key| scheduler.concurrency().blocking_lock(key, Timestamp::MAX, &[]))
-    {
-        return Err(Error::locked(lock));
-    }
-    if !scheduler.memory_locks().any_locked(ctx.region_id(), keys)
-        && !keys.iter().any(|key| scheduler.lock_wait().has_waiters(key))
-    {
-        return Ok(());
+    match try_report_locks(scheduler, ctx, keys) {
+        Err(Error::MustWait) => {}
+        result => return result,
     }
     let LatchedCommand { mut reader, latches: _latches, .. } =
         Box::pin(scheduler.start_pipelined(ctx, keys.iter(), true)).await?;

@@ -13,6 +13,7 @@ pub mod resolved_ts;
 pub mod store_rpc;
 pub mod test_kv;
 
+use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 use rutile_kv_engine::{Cf, in_unit_tests};
@@ -30,11 +31,11 @@ use self::resolved_ts::{ResolvedTs, Resolver};
 use self::store_rpc::StoreRpc;
 use super::actions::reader::CommandReader;
 use super::cache_fill::CacheFiller;
-use super::error::Result;
+use super::error::{Error, Result};
 use super::lock_manager::concurrency::{ConcurrencyManager, InFlightLocks};
 use super::lock_manager::latch::{LatchGuard, Latches};
 use super::lock_manager::lock_wait::LockWaitQueues;
-use super::lock_manager::memory_locks::{MemoryLocks, RegionView};
+use super::lock_manager::memory_locks::MemoryLocks;
 use super::lock_manager::range_latch::{RangeLatchGuard, RangeLatches};
 use super::lock_manager::span::KeySpan;
 use crate::mvcc::key::Key;
@@ -76,8 +77,6 @@ pub struct LatchedCommand {
     latches: (RangeLatchGuard, LatchGuard),
     /// The encoded range that the command has latched besides its keys. Only unit tests record it.
     latched_range: Option<Box<KeySpan>>,
-    view: RegionView,
-    snapshot: RegionSnapshot,
     released_ranges: RangeLocks,
     predecessors: Predecessors,
     /// The command's reader.
@@ -87,7 +86,7 @@ pub struct LatchedCommand {
 impl LatchedCommand {
     /// Returns the snapshot that was taken after the latches were acquired.
     pub(crate) fn snapshot(&self) -> &RegionSnapshot {
-        &self.snapshot
+        self.reader.snapshot()
     }
 
     /// Checks that the command has latched every key that it changes.
@@ -111,6 +110,23 @@ impl LatchedCommand {
             );
         }
     }
+}
+
+/// Returns a context that only the leader accepts.
+fn for_leader(ctx: &kvrpcpb::Context) -> Cow<'_, kvrpcpb::Context> {
+    if ctx.replica_read || ctx.stale_read {
+        Cow::Owned(kvrpcpb::Context { replica_read: false, stale_read: false, ..ctx.clone() })
+    } else {
+        Cow::Borrowed(ctx)
+    }
+}
+
+/// Returns the keys that need latches of their own besides the latch on a raw `range`.
+fn outside<'a>(
+    keys: impl Iterator<Item = &'a Key> + Clone,
+    range: Option<&KeySpan>,
+) -> impl Iterator<Item = &'a Key> + Clone {
+    keys.filter(move |key| range.is_none_or(|range| !range.contains(key.raw())))
 }
 
 /// Copies the routing fields of a context and sets its term.
@@ -264,17 +280,15 @@ impl Scheduler {
     ///
     /// Fails with a region error if this peer is not the leader or the request is stale.
     pub async fn snapshot(&self, ctx: &kvrpcpb::Context) -> Result<RegionSnapshot> {
-        let leader_only;
-        let ctx = if ctx.replica_read || ctx.stale_read {
-            leader_only = kvrpcpb::Context { replica_read: false, stale_read: false, ..ctx.clone() };
-            &leader_only
-        } else {
-            ctx
-        };
-        match self.0.raft.try_snapshot(ctx) {
-            Some(result) => Ok(result?),
-            None => Ok(self.0.raft.snapshot(ctx).await?),
+        match self.try_snapshot(ctx) {
+            Err(Error::MustWait) => Ok(self.0.raft.snapshot(&for_leader(ctx)).await?),
+            result => result,
         }
+    }
+
+    /// Like [`Scheduler::snapshot`], but fails with `MustWait` unless the lease is valid.
+    pub(crate) fn try_snapshot(&self, ctx: &kvrpcpb::Context) -> Result<RegionSnapshot> {
+        Ok(self.0.raft.try_snapshot(&for_leader(ctx)).ok_or(Error::MustWait)??)
     }
 
     /// Acquires the latches of `keys`, then takes a snapshot that includes all earlier writes to them.
@@ -319,8 +333,34 @@ impl Scheduler {
         self.latch(ctx, keys, range, None, false).await
     }
 
-    /// Starts a command that releases, renews or validates range locks. It does not wait for writers, but a
-    /// latch on the region excludes it.
+    /// Like [`Scheduler::start_pipelined`] and [`Scheduler::start_with_range`], but fails with `MustWait`
+    /// instead of waiting.
+    pub(crate) fn try_start(
+        &self,
+        ctx: &kvrpcpb::Context,
+        keys: &[Key],
+        range: Option<KeySpan>,
+        is_pipelined: bool,
+    ) -> Result<LatchedCommand> {
+        let single_keys = outside(keys.iter(), range.as_ref());
+        let key_latches = self.0.latches.try_acquire(single_keys.clone().map(Key::encoded));
+        let key_latches = key_latches.ok_or(Error::MustWait)?;
+        let range_latch =
+            self.0.range_latches.try_acquire(single_keys.map(Key::raw).cloned().collect(), range.clone());
+        let latches = (range_latch.ok_or(Error::MustWait)?, key_latches);
+        let predecessors = self.0.pending.of(keys.iter());
+        if !predecessors.is_empty() && !is_pipelined {
+            return Err(Error::MustWait);
+        }
+        let snapshot = self.try_snapshot(ctx)?;
+        if !predecessors.precede(&snapshot) {
+            return Err(Error::MustWait);
+        }
+        self.open(ctx, keys.iter(), range, latches, snapshot, predecessors)
+    }
+
+    /// Starts a command that releases, renews or validates range locks. It does not wait for writers, unless
+    /// they are in the raw `range`, but a latch on the region excludes it.
     ///
     /// # Errors
     ///
@@ -329,10 +369,11 @@ impl Scheduler {
         &self,
         ctx: &kvrpcpb::Context,
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
+        range: Option<KeySpan>,
         locks: &RangeLocks,
     ) -> Result<LatchedCommand> {
         let first_key = locks.hull.as_ref().map(|hull| hull.start.clone());
-        self.latch(ctx, keys, None, first_key, false).await
+        self.latch(ctx, keys, range, first_key, false).await
     }
 
     /// Takes the latches and the snapshot. `extra_key` conflicts only with range latches.
@@ -344,41 +385,47 @@ impl Scheduler {
         extra_key: Option<bytes::Bytes>,
         is_pipelined: bool,
     ) -> Result<LatchedCommand> {
-        let latched_range =
-            range.as_ref().filter(|_| in_unit_tests!()).map(|range| Box::new(range.encoded()));
-        let key_latches = self.0.latches.acquire(keys.clone().map(Key::encoded)).await;
-        let raw_keys = keys.clone().map(Key::raw).cloned().chain(extra_key).collect();
-        let latches = (self.0.range_latches.acquire(raw_keys, range).await, key_latches);
-        let (snapshot, predecessors) = loop {
+        let single_keys = outside(keys.clone(), range.as_ref());
+        let key_latches = self.0.latches.acquire(single_keys.clone().map(Key::encoded)).await;
+        let raw_keys = single_keys.map(Key::raw).cloned().chain(extra_key).collect();
+        let latches = (self.0.range_latches.acquire(raw_keys, range.clone()).await, key_latches);
+        loop {
             let predecessors = self.0.pending.of(keys.clone());
             if predecessors.is_empty() || is_pipelined {
                 let snapshot = self.snapshot(ctx).await?;
                 if predecessors.precede(&snapshot) {
-                    break (snapshot, predecessors);
+                    return self.open(ctx, keys, range, latches, snapshot, predecessors);
                 }
             }
             Box::pin(self.0.pending.drain(keys.clone())).await;
-        };
-        for key in keys {
-            if !snapshot.contains(key.encoded()) {
-                return Err(key_not_in_region(key.raw(), snapshot.region()).into());
-            }
+        }
+    }
+
+    /// Opens the reader of a command that has its latches and its snapshot.
+    fn open<'a>(
+        &self,
+        ctx: &kvrpcpb::Context,
+        mut keys: impl Iterator<Item = &'a Key>,
+        range: Option<KeySpan>,
+        latches: (RangeLatchGuard, LatchGuard),
+        snapshot: RegionSnapshot,
+        predecessors: Predecessors,
+    ) -> Result<LatchedCommand> {
+        if let Some(key) = keys.find(|key| !snapshot.contains(key.encoded())) {
+            return Err(key_not_in_region(key.raw(), snapshot.region()).into());
         }
         let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
         self.0.range_locks.expire_ranges(&view);
         let cache = self.0.version_caches.get(ctx.region_id());
         let cache = cache.filter(|known| self.0.raft.check_cached_read(ctx, &**known).is_some());
         let cache = cache.map(|known| known.view(ctx));
-        let mvcc = MvccReader::new(snapshot.clone()).with_cache(cache).with_pending(predecessors.records());
-        let reader = CommandReader::new(mvcc, view.clone(), self.0.lock_wait.clone());
+        let mvcc = MvccReader::new(snapshot).with_cache(cache).with_pending(predecessors.records());
         Ok(LatchedCommand {
             latches,
-            latched_range,
-            view,
-            snapshot,
+            latched_range: range.filter(|_| in_unit_tests!()).map(|range| Box::new(range.encoded())),
             released_ranges: RangeLocks::default(),
             predecessors,
-            reader,
+            reader: CommandReader::new(mvcc, view, self.0.lock_wait.clone()),
         })
     }
 
@@ -427,7 +474,9 @@ impl Scheduler {
         if in_unit_tests!() {
             latched.assert_latched(txn.changes());
         }
-        let LatchedCommand { latches, view, snapshot, released_ranges, reader, .. } = latched;
+        let LatchedCommand { latches, released_ranges, reader, .. } = latched;
+        let view = reader.memory().clone();
+        let term = reader.snapshot().term();
         let disk_level_max = txn.changes().disk_level_max(ctx.disk_full_opt());
         let TxnChanges { mut modifies, mut shared, memory, released, .. } = txn.into_changes();
         let mut added = Vec::new();
@@ -436,7 +485,7 @@ impl Scheduler {
             match change {
                 MemoryLockChange::Put(key, lock) => {
                     let start_ts = lock.start_ts;
-                    if view.put(&key, lock.clone()) {
+                    if view.put([(&key, &lock)]) {
                         added.push((key, start_ts));
                         continue;
                     }
@@ -477,8 +526,7 @@ impl Scheduler {
             release(true);
             return Ok(());
         }
-        let ctx = write_context(ctx, snapshot.term());
-        drop(snapshot);
+        let ctx = write_context(ctx, term);
         let raft = self.0.raft.clone();
         let write = Detached::new(async move {
             let result = raft.write(&ctx, WriteData { modifies, disk_level_max }).await;
@@ -486,6 +534,20 @@ impl Scheduler {
             result
         });
         Ok(write.await?)
+    }
+
+    /// Like [`Scheduler::finish`], for a command that releases nothing. Fails with `MustWait`, and changes
+    /// nothing, if its changes must be replicated.
+    pub(crate) fn try_finish(&self, latched: &LatchedCommand, txn: &MvccTxn) -> Result<()> {
+        if in_unit_tests!() {
+            latched.assert_latched(txn.changes());
+        }
+        let locks = txn.changes().memory.iter().filter_map(|change| match change {
+            MemoryLockChange::Put(key, lock) => Some((key, lock)),
+            MemoryLockChange::Remove(..) => None,
+        });
+        let is_done = txn.is_empty() || (txn.only_sets_memory_locks() && latched.reader.memory().put(locks));
+        if is_done { Ok(()) } else { Err(Error::MustWait) }
     }
 
     /// Runs a simple command: acquires latches, takes a snapshot, calls `action` and writes its changes.
@@ -502,7 +564,7 @@ impl Scheduler {
         let mut latched = self.start(ctx, keys.iter()).await?;
         let mut txn = MvccTxn::new();
         let reply = action(&mut txn, &mut latched.reader);
-        latched.view.check_current()?;
+        latched.reader.memory().check_current()?;
         let reply = reply?;
         if !txn.is_empty() {
             self.finish(ctx, latched, txn, None).await?;

@@ -181,12 +181,11 @@ impl Scheduler {
         (txn, records): (MvccTxn, Vec<PendingRecord>),
         in_flight: InFlightLocks,
     ) -> Result<()> {
-        let LatchedCommand {
-            latches: (range_latch, key_latches), view, snapshot, predecessors, reader, ..
-        } = latched;
+        let LatchedCommand { latches: (range_latch, key_latches), predecessors, reader, .. } = latched;
+        let snapshot = reader.snapshot();
         let changes = txn.into_changes();
         let failure = FailureFlag::default();
-        let commit = PendingCommit { leadership: leadership(&snapshot), records, failure: failure.clone() };
+        let commit = PendingCommit { leadership: leadership(snapshot), records, failure: failure.clone() };
         let registration = self.0.pending.register(commit);
         let (sender, receiver) = oneshot::channel();
         let callback = Box::new(move |result: rutile_kv_raftstore::RegionResult<()>| {
@@ -204,12 +203,12 @@ impl Scheduler {
         if !failure.is_set() {
             for change in changes.memory {
                 if let MemoryLockChange::Remove(key, start_ts) = change {
-                    view.remove(key.encoded(), start_ts);
+                    reader.memory().remove(key.encoded(), start_ts);
                 }
             }
             self.0.lock_wait.on_keys_released(&changes.released);
         }
-        drop((key_latches, snapshot, reader, predecessors));
+        drop((key_latches, reader, predecessors));
         Ok(receiver.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))?)
     }
 }

@@ -127,7 +127,7 @@ impl TxnHarness {
                 let mut response =
                     commands::lock_read(&scheduler, &req).await.map_err(|error| error.split().unwrap())?;
                 if response.wait_ticket == 0 {
-                    return response.error.take().map_or(Ok(response), Err);
+                    return response.error.take().map_or(Ok(response), |error| Err(*error));
                 }
                 req.wait_ticket = response.wait_ticket;
             }
@@ -157,13 +157,14 @@ async fn large_transaction_is_reported_before_the_wait() {
         ..exclusive(20, &["a"])
     };
     let first = commands::lock_read(&s.scheduler, &req)
+        .into_future()
         .now_or_never()
         .expect("the first request does not wait")
         .unwrap();
     assert_eq!(first.blocked_by.map(|lock| lock.lock_version), Some(10));
     assert_ne!(first.wait_ticket, 0);
     let resumed = LockReadRequest { wait_ticket: first.wait_ticket, ..req };
-    assert!(commands::lock_read(&s.scheduler, &resumed).now_or_never().is_none());
+    assert!(commands::lock_read(&s.scheduler, &resumed).into_future().now_or_never().is_none());
 }
 
 #[tokio::test]

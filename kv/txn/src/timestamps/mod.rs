@@ -136,12 +136,22 @@ impl StoreTimestamps {
     ///
     /// Fails with `InvalidRequest` if `ts` is in the future, or with a region error if PD is unavailable.
     pub async fn observe_ts(&self, ts: Timestamp) -> Result<()> {
+        if self.try_observe_ts(ts).is_ok() {
+            return Ok(());
+        }
+        Box::pin(self.required_timestamp()).await?;
+        self.try_observe_ts(ts).map_err(|_| future_timestamp(ts))
+    }
+
+    /// Like [`Self::observe_ts`], without asking PD.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `MustWait` if `ts` is ahead of the estimate of PD's clock.
+    pub fn try_observe_ts(&self, ts: Timestamp) -> Result<()> {
         if ts != Timestamp::MAX && ts > self.concurrency.max_ts() {
             if !self.pd_clock.has_reached(ts, CLOCK_TOLERANCE) {
-                self.required_timestamp().await?;
-                if !self.pd_clock.has_reached(ts, CLOCK_TOLERANCE) {
-                    return Err(future_timestamp(ts));
-                }
+                return Err(Error::MustWait);
             }
             self.concurrency.update_max_ts(ts);
         }

@@ -61,7 +61,7 @@ pub(super) async fn lock_keys(
             {
                 Ok(locks) => drop_locked_keys(&request, locks, &mut wanted, &mut response),
                 Err(Failure::Refused(error)) => {
-                    let response = LockReadResponse { error: Some(*error), ..Default::default() };
+                    let response = LockReadResponse { error: Some(error), ..Default::default() };
                     return Ok(SendOutcome::Response((Box::new(response), template)));
                 }
                 Err(Failure::Other(error)) => return Err(error),
@@ -188,7 +188,8 @@ fn drop_locked_keys(
     } else if let Some(first) = wanted.iter().copied().find(|index| is_locked(*index)) {
         wanted.retain(|index| *index < first);
         response.entries.truncate(first);
-        response.blocked_by = locks.into_iter().find(|lock| lock.key == request.keys[first].key);
+        response.blocked_by =
+            locks.into_iter().find(|lock| lock.key == request.keys[first].key).map(Box::new);
     }
 }
 

@@ -503,7 +503,7 @@ impl<'a> KeyLocker<'a> {
             if response.range_locks.is_empty() {
                 unrecorded.disarm();
             }
-            return Err(from_key_error(owner.start_ts, response.error.take().unwrap_or_default()));
+            return Err(from_key_error(owner.start_ts, *response.error.take().unwrap_or_default()));
         }
         let has_extra_entries = response.entries.len() > positions.len();
         let is_empty_without_reason = response.entries.is_empty() && response.blocked_by.is_none();
@@ -518,7 +518,8 @@ impl<'a> KeyLocker<'a> {
         }
         let ticket = response.wait_ticket;
         let waited = waits && response.entries.is_empty();
-        let obstacle = response.blocked_by.take().map(|lock| Box::new(Obstacle { lock, ticket, waited }));
+        let obstacle =
+            response.blocked_by.take().map(|lock| Box::new(Obstacle { lock: *lock, ticket, waited }));
         let skipped_locks = std::mem::take(&mut response.skipped_locks);
         let (values, is_misdirected) = self.record(owner, positions, &mut response, &template, &primary)?;
         unrecorded.disarm();
@@ -726,7 +727,7 @@ pub(super) async fn point_at_primary(
             match cluster.send(&region, request, |_| (), &mut backoff).await? {
                 SendOutcome::Relocate => pending.extend(keys),
                 SendOutcome::Response(LockReadResponse { error: Some(error), .. }) => {
-                    return Err(from_key_error(owner.start_ts, error));
+                    return Err(from_key_error(owner.start_ts, *error));
                 }
                 SendOutcome::Response(LockReadResponse { blocked_by: Some(lock), .. }) => {
                     return Err(Error::LockLost { key: lock.key });

@@ -31,6 +31,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::codec;
 use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::key::KeyRange;
@@ -190,7 +191,7 @@ impl Locker {
         let options = LockOptions::default();
         match self.txn.mode() {
             TxnMode::Pessimistic => {
-                Box::pin(KeyLocker::new(self, keys, options).with_locks(locks).expecting_primary().run(0))
+                boxed(|| KeyLocker::new(self, keys, options).with_locks(locks).expecting_primary().run(0))
             }
             TxnMode::Optimistic => Box::pin(self.lock_optimistically(keys, locks, options)),
         }
@@ -233,7 +234,7 @@ impl Locker {
         required: usize,
     ) -> BoxFuture<'a, Result<Vec<LockedValue>>> {
         match self.txn.mode() {
-            TxnMode::Pessimistic => Box::pin(KeyLocker::new(self, keys, options).run(required)),
+            TxnMode::Pessimistic => boxed(|| KeyLocker::new(self, keys, options).run(required)),
             TxnMode::Optimistic => Box::pin(self.lock_optimistically(keys, &[], options)),
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
@@ -212,7 +213,7 @@ impl LockScanner {
     }
 
     fn read_page(&mut self, limit: usize) -> BoxFuture<'_, Result<Option<Vec<LockedPair>>>> {
-        Box::pin(async move {
+        boxed(|| async move {
             self.locker.spill_if_needed().await?;
             self.waiter.reset();
             let mut size = limit;
@@ -487,7 +488,7 @@ impl LockScanner {
     }
 
     fn give_back_page(&mut self, keep: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(|| async move {
             let locker = self.locker.clone();
             let options = self.key_options();
             let slots = std::mem::take(&mut self.page_ranges);
@@ -579,7 +580,7 @@ impl RangeRequest {
             })?;
             unrecorded.disarm();
             if let Some(error) = response.error {
-                return Err(from_key_error(owner.start_ts, error));
+                return Err(from_key_error(owner.start_ts, *error));
             }
             let read = match response.resume_key {
                 // An empty end key is unbounded, so nothing was read.
@@ -589,7 +590,7 @@ impl RangeRequest {
             };
             let ticket = response.wait_ticket;
             let waited = waits && response.entries.is_empty();
-            let obstacle = response.blocked_by.map(|lock| Obstacle { lock, ticket, waited });
+            let obstacle = response.blocked_by.map(|lock| Obstacle { lock: *lock, ticket, waited });
             let existing = response.entries.into_iter().filter(|entry| entry.exists);
             let pairs = existing.map(|entry| LockedPair {
                 key: entry.key,
@@ -674,7 +675,7 @@ pub(super) fn try_lock_ranges(
     ranges: Vec<KeyRange>,
     shared: bool,
 ) -> BoxFuture<'_, Result<bool>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let owner = locker.begin_locking().await?;
         let mut slots = Vec::new();
         for ranges in ranges.chunks(PARALLEL_REQUESTS) {

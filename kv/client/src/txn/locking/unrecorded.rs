@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 
 use crate::backoff::Backoff;
 use crate::error::Result;
@@ -50,14 +51,26 @@ impl<'a> UnrecordedLocks<'a> {
     pub async fn send<R: StoreRpc + 'static>(
         &mut self,
         region: &Arc<Region>,
+        mut request: R,
+        backoff: &mut Backoff,
+    ) -> Result<SendOutcome<Box<R::Response>>> {
+        match self.owner.core.cluster.call_local_leader(region, &mut request) {
+            Some(response) => Ok(SendOutcome::Response(Box::new(response))),
+            None => boxed(|| self.send_cancellably(region, request, backoff)).await,
+        }
+    }
+
+    /// Sends a request as a future that outlives its caller.
+    async fn send_cancellably<R: StoreRpc + 'static>(
+        &mut self,
+        region: &Arc<Region>,
         request: R,
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<Box<R::Response>>> {
         let cluster = Arc::clone(&self.owner.core.cluster);
         let region = Arc::clone(region);
         let mut own_backoff = backoff.clone();
-        let request = async move {
-            // Responses are large, so they are boxed rather than moved through each caller.
+        let request = || async move {
             let sent = match cluster.send(&region, request, |_| (), &mut own_backoff).await {
                 Ok(SendOutcome::Response(response)) => Ok(SendOutcome::Response(Box::new(response))),
                 Ok(SendOutcome::Relocate) => Ok(SendOutcome::Relocate),
@@ -66,7 +79,7 @@ impl<'a> UnrecordedLocks<'a> {
             (sent, own_backoff)
         };
         let mut in_flight = InFlight { request: None, cancelled: &mut self.cancelled };
-        let (sent, own_backoff) = in_flight.request.insert(request.boxed()).await;
+        let (sent, own_backoff) = in_flight.request.insert(boxed(request)).await;
         in_flight.request = None;
         drop(in_flight);
         *backoff = own_backoff;

@@ -1,19 +1,22 @@
 //! The `KvGet` command.
 
-use futures::future::BoxFuture;
+use rutile_base::future::MaybeReady;
+use rutile_kv_raftstore::RegionSnapshot;
 use rutile_kv_raftstore::region_error::key_not_in_region;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{GetRequest, GetResponse};
 
+use super::batch_get::await_snapshot;
 use crate::cache_fill::MissKind;
-use crate::error::Result;
+use crate::commands::context_of;
+use crate::error::{Error, Result};
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::read::cached::{CachedRead, begin_cached_read, fill_cache};
-use crate::read::replica::{ReadScope, read_snapshot};
+use crate::read::replica::{ReadScope, try_read_snapshot};
 use crate::scheduler::Scheduler;
-use crate::scheduler::locking::report_locks;
+use crate::scheduler::locking::try_report_locks;
 
 /// Reads one key at a timestamp. A read of the latest version (`Timestamp::MAX`) is blocked by a
 /// transaction's primary lock as by its other locks. TiKV instead ignores the primary lock of a two-phase
@@ -22,44 +25,56 @@ use crate::scheduler::locking::report_locks;
 /// # Errors
 ///
 /// Fails with `KeyIsLocked` or `BelowSafePoint`, or on a region or storage error.
-pub fn get<'a>(scheduler: &'a Scheduler, req: &'a GetRequest) -> BoxFuture<'a, Result<GetResponse>> {
-    Box::pin(async move {
-        let ctx = req.context.clone().unwrap_or_default();
-        let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
-        let key = Key::from_raw(&req.key);
-        if ctx.report_locks {
-            report_locks(scheduler, &ctx, options.ts, std::slice::from_ref(&key)).await?;
-        }
-        let scope = || ReadScope::Keys(std::slice::from_ref(&key));
-        let mut cached = begin_cached_read(scheduler, &ctx, &options, scope()).await?;
-        let cache_hit = cached.as_mut().and_then(|cached_entry| {
-            cached_entry.try_read(key.encoded(), |cache, flow| {
-                let version = cache.get(key.encoded(), options.ts)?;
-                flow.add(1, size(&key, version.as_ref()) as u64);
-                Ok(version)
-            })
-        });
-        if let Some(version) = cache_hit {
-            scheduler.timestamps().check_safe_point(options.ts)?;
-            return Ok(response(version, req));
-        }
-        let loader = cached.as_ref().and_then(CachedRead::row_loader);
-        let snapshot = read_snapshot(scheduler, &ctx, &options, scope()).await?;
-        if !snapshot.contains(key.encoded()) {
-            return Err(key_not_in_region(key.raw(), snapshot.region()).into());
-        }
+pub fn get<'a>(scheduler: &'a Scheduler, req: &'a GetRequest) -> MaybeReady<'a, Result<GetResponse>> {
+    match read(scheduler, req, None) {
+        Err(Error::MustWait) => MaybeReady::Waiting(Box::pin(async move {
+            let keys = std::slice::from_ref(&req.key);
+            let snapshot =
+                await_snapshot(scheduler, context_of(&req.context), Timestamp(req.version), keys).await?;
+            read(scheduler, req, Some(snapshot))
+        })),
+        result => MaybeReady::Ready(result),
+    }
+}
+
+/// Serves the request without waiting. See [`crate::read`] for `awaited`.
+fn read(scheduler: &Scheduler, req: &GetRequest, awaited: Option<RegionSnapshot>) -> Result<GetResponse> {
+    let ctx = context_of(&req.context);
+    let options = ReadOptions::from_context(ctx, Timestamp(req.version));
+    let key = Key::from_raw(&req.key);
+    let keys = std::slice::from_ref(&key);
+    if ctx.report_locks && awaited.is_none() {
+        try_report_locks(scheduler, ctx, keys)?;
+    }
+    let mut cached = begin_cached_read(scheduler, ctx, &options, ReadScope::Keys(keys), awaited.is_some())?;
+    let cache_hit = cached.as_mut().and_then(|cached_entry| {
+        cached_entry.try_read(key.encoded(), |cache, flow| {
+            let version = cache.get(key.encoded(), options.ts)?;
+            flow.add(1, size(&key, version.as_ref()) as u64);
+            Ok(version)
+        })
+    });
+    if let Some(version) = cache_hit {
         scheduler.timestamps().check_safe_point(options.ts)?;
-        let loaded = match cached.as_ref().zip(loader) {
-            Some((cached, loader)) => {
-                cached.load(&loader, &snapshot, std::slice::from_ref(&key), options.ts)?.pop().flatten()
-            }
-            None => None,
-        };
-        let version = loaded.map_or_else(|| PointGetter::new(&snapshot, &options).get(&key), Ok)?;
-        snapshot.count_read(1, size(&key, version.as_ref()));
-        fill_cache(scheduler, &ctx, cached, MissKind::PointRead);
-        Ok(response(version, req))
-    })
+        return Ok(response(version, req));
+    }
+    let loader = cached.as_ref().filter(|_| awaited.is_none()).and_then(CachedRead::row_loader);
+    let snapshot = match awaited {
+        Some(snapshot) => snapshot,
+        None => try_read_snapshot(scheduler, ctx, &options, ReadScope::Keys(keys))?,
+    };
+    if !snapshot.contains(key.encoded()) {
+        return Err(key_not_in_region(key.raw(), snapshot.region()).into());
+    }
+    scheduler.timestamps().check_safe_point(options.ts)?;
+    let loaded = match cached.as_ref().zip(loader) {
+        Some((cached, loader)) => cached.load(&loader, &snapshot, keys, options.ts)?.pop().flatten(),
+        None => None,
+    };
+    let version = loaded.map_or_else(|| PointGetter::new(&snapshot, &options).get(&key), Ok)?;
+    snapshot.count_read(1, size(&key, version.as_ref()));
+    fill_cache(scheduler, ctx, cached, MissKind::PointRead);
+    Ok(response(version, req))
 }
 
 fn size(key: &Key, version: Option<&VersionedValue>) -> usize {

@@ -1,7 +1,7 @@
 //! Follows the index entries of a scan or a batch get to their rows, which saves the client a request.
 //!
-//! This is best effort. The client itself reads a row that is locked, lies in a region that another store
-//! leads, or does not fit in the response.
+//! This is best effort. The client itself reads a row that is locked or being written, lies in a region that
+//! another store leads, or does not fit in the response.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ struct RegionRows {
 
 /// Returns the row of each entry, or an empty pair if it was not read. `ctx` addresses the region of the
 /// entries.
-pub(super) async fn rows_of_entries(
+pub(super) fn rows_of_entries(
     scheduler: &Scheduler,
     ctx: &Context,
     options: &ReadOptions,
@@ -39,7 +39,7 @@ pub(super) async fn rows_of_entries(
     let mut rows = vec![KvPair::default(); entries.len()];
     for RegionRows { region, keys, positions } in group_by_region(scheduler, row_keys(lookup, entries)) {
         let Some(ctx) = leader_context(scheduler, ctx, &region) else { continue };
-        let Ok(pairs) = read_keys(scheduler, &ctx, options, &keys, bytes_left).await else { continue };
+        let Ok(pairs) = read_keys(scheduler, &ctx, options, &keys, bytes_left, None) else { continue };
         for (position, pair) in positions.into_iter().zip(pairs) {
             if let Some(row) = pair.filter(|pair| pair.error.is_none()) {
                 bytes_left = bytes_left.saturating_sub(row.key.len() + row.value.len());
@@ -53,6 +53,7 @@ pub(super) async fn rows_of_entries(
 /// Groups row keys by the local regions that contain them.
 fn group_by_region(scheduler: &Scheduler, row_keys: Vec<Key>) -> Vec<RegionRows> {
     let mut groups = Vec::<RegionRows>::new();
+    let count = row_keys.len();
     for (position, row_key) in row_keys.into_iter().enumerate() {
         let holds_key = |group: &&mut RegionRows| {
             key::in_range(row_key.encoded(), &group.region.start_key, &group.region.end_key)
@@ -61,7 +62,16 @@ fn group_by_region(scheduler: &Scheduler, row_keys: Vec<Key>) -> Vec<RegionRows>
             group.keys.push(row_key);
             group.positions.push(position);
         } else if let Some(region) = scheduler.raft().region_by_key(row_key.encoded()) {
-            groups.push(RegionRows { region, keys: vec![row_key], positions: vec![position] });
+            // Usually all rows are in one region.
+            let capacity = if groups.is_empty() { count } else { 1 };
+            let mut group = RegionRows {
+                region,
+                keys: Vec::with_capacity(capacity),
+                positions: Vec::with_capacity(capacity),
+            };
+            group.keys.push(row_key);
+            group.positions.push(position);
+            groups.push(group);
         }
     }
     groups

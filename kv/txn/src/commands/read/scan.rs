@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use rutile_base::future::MaybeReady;
 use rutile_kv_raftstore::{FlowCounter, RegionSnapshot};
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
@@ -12,6 +12,7 @@ use rutile_proto::kvrpcpb::{Context, IsolationLevel, KvPair, ScanRequest, ScanRe
 use super::row_lookup::{RowKeyDecoder, rows_of_entries};
 use super::{INLINE_SCAN_LIMIT, bytes_max};
 use crate::cache_fill::MissKind;
+use crate::commands::context_of;
 use crate::error::{Error, Result};
 use crate::mvcc::changes::changed_since;
 use crate::mvcc::pair::{Arena, PairKey};
@@ -20,7 +21,7 @@ use crate::mvcc::version_cache::{CacheMiss, CacheView};
 use crate::mvcc::{self, ReadOptions};
 use crate::read::cached::{CachedRead, begin_cached_read, fill_cache};
 use crate::read::encoded_bound;
-use crate::read::replica::{ReadScope, read_snapshot};
+use crate::read::replica::{ReadScope, read_snapshot, try_read_snapshot};
 use crate::scheduler::Scheduler;
 use crate::scheduler::blocking::run_for;
 
@@ -41,84 +42,136 @@ pub fn scan<'a>(
     scheduler: &'a Scheduler,
     req: &'a ScanRequest,
     row_keys: RowKeyDecoder,
-) -> BoxFuture<'a, Result<ScanResponse>> {
-    Box::pin(async move {
-        let ctx = req.context.clone().unwrap_or_default();
-        let mut options = ReadOptions::from_context(&ctx, Timestamp(req.version));
+) -> MaybeReady<'a, Result<ScanResponse>> {
+    let mut read = match ScanRead::new(scheduler, req) {
+        Ok(read) => read,
+        Err(error) => return MaybeReady::Ready(Err(error)),
+    };
+    if req.changed_since > 0 {
+        return MaybeReady::Waiting(Box::pin(scan_changes(scheduler, read.ctx, read.page.options, req)));
+    }
+    match read.advance(None) {
+        Err(Error::MustWait) => {
+            MaybeReady::Waiting(Box::pin(async move { read.wait_and_advance().await?.finish(row_keys) }))
+        }
+        advanced => MaybeReady::Ready(advanced.and_then(|()| read.finish(row_keys))),
+    }
+}
+
+/// A request and its progress.
+struct ScanRead<'a> {
+    scheduler: &'a Scheduler,
+    req: &'a ScanRequest,
+    ctx: &'a Context,
+    scope: ReadScope<'a>,
+    page: PageScan,
+    /// Set once the cache has been tried.
+    cached: Option<CachedRead>,
+    has_read_engine: bool,
+}
+
+impl<'a> ScanRead<'a> {
+    fn new(scheduler: &'a Scheduler, req: &'a ScanRequest) -> Result<Self> {
+        let ctx = context_of(&req.context);
+        let mut options = ReadOptions::from_context(ctx, Timestamp(req.version));
         options.key_only = req.key_only;
         let (lowest, highest) = span(req)?;
-        if req.changed_since > 0 {
-            return Box::pin(scan_changes(scheduler, &ctx, options, req)).await;
+        let scope = ReadScope::Range(lowest, highest);
+        let page = PageScan::new(req, options);
+        Ok(ScanRead { scheduler, req, ctx, scope, page, cached: None, has_read_engine: false })
+    }
+
+    fn is_short(&self) -> bool {
+        self.req.limit <= INLINE_SCAN_LIMIT
+    }
+
+    /// Fills the page from the cache, and from the engine where the cache cannot serve a range. Fails with
+    /// `MustWait` if the rest is too long for this thread, or if it needs an [`awaited`](crate::read) snapshot.
+    fn advance(&mut self, awaited: Option<&RegionSnapshot>) -> Result<()> {
+        let scheduler = self.scheduler;
+        if self.cached.is_none() && (1..=CACHED_SCAN_LIMIT).contains(&self.req.limit) {
+            self.cached =
+                begin_cached_read(scheduler, self.ctx, &self.page.options, self.scope, awaited.is_some())?;
+            if let Some(cached) = &mut self.cached {
+                self.page.read_cached(cached);
+            }
         }
-        let mut scan = PageScan::new(req, options);
-        let mut cached = if (1..=CACHED_SCAN_LIMIT).contains(&req.limit) {
-            begin_cached_read(scheduler, &ctx, &scan.options, ReadScope::Range(lowest, highest)).await?
-        } else {
-            None
+        if self.req.limit > 0 && self.page.is_done() {
+            return Ok(());
+        }
+        self.has_read_engine = true;
+        if !self.is_short() || self.page.ranges.len() > INLINE_RANGES_MAX {
+            return Err(Error::MustWait);
+        }
+        let snapshot = match awaited {
+            Some(snapshot) => snapshot,
+            None => &try_read_snapshot(scheduler, self.ctx, &self.page.options, self.scope)?,
         };
-        if let Some(cached) = &mut cached {
-            scan.read_cached(cached);
+        scheduler.timestamps().check_safe_point(self.page.options.ts)?;
+        while !self.page.is_done() {
+            self.page.read_engine(snapshot)?;
+            if let Some(cached) = &mut self.cached {
+                self.page.read_cached(cached);
+            }
         }
-        if req.limit == 0 || !scan.is_done() {
-            let scope = ReadScope::Range(lowest, highest);
-            scan = Box::pin(scan_engine(scheduler, &ctx, req, scope, scan, cached)).await?;
+        Ok(())
+    }
+
+    /// Awaits a snapshot and fills the page, on a blocking thread if necessary.
+    async fn wait_and_advance(mut self) -> Result<Self> {
+        let snapshot = read_snapshot(self.scheduler, self.ctx, &self.page.options, self.scope).await?;
+        match self.advance(Some(&snapshot)) {
+            Err(Error::MustWait) => {}
+            advanced => return advanced.map(|()| self),
         }
-        scheduler.timestamps().check_safe_point(scan.options.ts)?;
-        let PageScan { pairs, bytes, limit, bytes_max, options, .. } = scan;
-        let rows = match &req.row_lookup {
+        self.scheduler.timestamps().check_safe_point(self.page.options.ts)?;
+        let mut page = self.page;
+        let work = move || {
+            while !page.is_done() {
+                page.read_engine(&snapshot)?;
+            }
+            Ok::<_, Error>(page)
+        };
+        self.page = run_for(self.ctx, work).await??;
+        Ok(self)
+    }
+
+    /// Has the cache filled where the scan has missed it.
+    fn fill_cache(&mut self) {
+        let req = self.req;
+        let page = &self.page;
+        // Long scans of whole rows would crowd out the keys that are read often. Many short ranges are no long
+        // scan.
+        let started_ranges = 1 + req.more_ranges.len() - page.ranges.len();
+        let complete_ranges = started_ranges.saturating_sub(usize::from(!page.has_room()));
+        let has_short_ranges = page.pairs.len() <= INLINE_SCAN_LIMIT as usize * complete_ranges;
+        let may_fill = self.is_short() || has_short_ranges || req.key_only || req.row_lookup.is_some();
+        if let Some(mut cached) = self.cached.take().filter(|cached| may_fill && cached.has_missed()) {
+            for pair in page.pairs.iter().step_by(PAIRS_PER_FILL).skip(1).filter(|pair| pair.error.is_none())
+            {
+                cached.fill_around(codec::encoded_bytes(&pair.key));
+            }
+            fill_cache(self.scheduler, self.ctx, Some(cached), MissKind::Scan);
+        }
+    }
+
+    /// Builds the response for a complete page.
+    fn finish(mut self, row_keys: RowKeyDecoder) -> Result<ScanResponse> {
+        if self.has_read_engine {
+            self.fill_cache();
+        }
+        let PageScan { pairs, bytes, limit, bytes_max, options, .. } = self.page;
+        self.scheduler.timestamps().check_safe_point(options.ts)?;
+        let rows = match &self.req.row_lookup {
             Some(lookup) if !pairs.is_empty() => {
                 let bytes_left = bytes_max.saturating_sub(bytes);
-                Box::pin(rows_of_entries(scheduler, &ctx, &options, row_keys, lookup, &pairs, bytes_left))
-                    .await
+                rows_of_entries(self.scheduler, self.ctx, &options, row_keys, lookup, &pairs, bytes_left)
             }
             _ => Vec::new(),
         };
         let cut_short = pairs.len() < limit && bytes >= bytes_max;
         Ok(ScanResponse { pairs, rows, cut_short, ..ScanResponse::default() })
-    })
-}
-
-/// Completes a page from the engine, after the cache could not serve its next range.
-async fn scan_engine(
-    scheduler: &Scheduler,
-    ctx: &Context,
-    req: &ScanRequest,
-    scope: ReadScope<'_>,
-    mut scan: PageScan,
-    mut cached: Option<CachedRead>,
-) -> Result<PageScan> {
-    let snapshot = read_snapshot(scheduler, ctx, &scan.options, scope).await?;
-    scheduler.timestamps().check_safe_point(scan.options.ts)?;
-    let is_short = req.limit <= INLINE_SCAN_LIMIT;
-    if is_short && scan.ranges.len() <= INLINE_RANGES_MAX {
-        while !scan.is_done() {
-            scan.read_engine(&snapshot)?;
-            if let Some(cached) = &mut cached {
-                scan.read_cached(cached);
-            }
-        }
-    } else {
-        let work = move || {
-            while !scan.is_done() {
-                scan.read_engine(&snapshot)?;
-            }
-            Ok::<_, Error>(scan)
-        };
-        scan = run_for(ctx, work).await??;
     }
-    // Long scans of whole rows would crowd out the keys that are read often. Many short ranges are no long
-    // scan.
-    let started_ranges = 1 + req.more_ranges.len() - scan.ranges.len();
-    let complete_ranges = started_ranges.saturating_sub(usize::from(!scan.has_room()));
-    let has_short_ranges = scan.pairs.len() <= INLINE_SCAN_LIMIT as usize * complete_ranges;
-    let may_fill = is_short || has_short_ranges || req.key_only || req.row_lookup.is_some();
-    if let Some(mut cached) = cached.filter(|cached| may_fill && cached.has_missed()) {
-        for pair in scan.pairs.iter().step_by(PAIRS_PER_FILL).skip(1).filter(|pair| pair.error.is_none()) {
-            cached.fill_around(codec::encoded_bytes(&pair.key));
-        }
-        fill_cache(scheduler, ctx, Some(cached), MissKind::Scan);
-    }
-    Ok(scan)
 }
 
 /// Scans for the keys that changed after `req.changed_since`.
@@ -179,7 +232,7 @@ async fn changed_keys(
             Ok(ScanResponse { pairs, ..ScanResponse::default() })
         }
         Err(error) => {
-            let error = Some(Error::from(error).split()?);
+            let error = Some(Box::new(Error::from(error).split()?));
             Ok(ScanResponse { error, ..ScanResponse::default() })
         }
     }

@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, to_lock_info};
-use crate::read::{begin_range_read, encoded_bound};
+use crate::read::{EncodedScope, begin_read, encoded_bound};
 use crate::scheduler::Scheduler;
 
 /// Returns the locks, of every type, of transactions that started at or before `max_version`.
@@ -30,7 +30,7 @@ pub fn scan_lock<'a>(
         }
         let lower = encoded_bound(&req.start_key);
         let upper = encoded_bound(&req.end_key);
-        begin_range_read(scheduler, &lower, &upper, &ReadOptions::for_ts(max_ts)).await?;
+        begin_read(scheduler, EncodedScope::Range(&lower, &upper), &ReadOptions::for_ts(max_ts)).await?;
         let reader = scheduler.unlatched_reader(&ctx).await?;
         let found_locks = reader.find_locks(&lower, &upper, req.limit as usize, |l| l.start_ts <= max_ts)?;
         let same_key = |(a, _): &(Key, FoundLock), (b, _): &(Key, FoundLock)| a == b;

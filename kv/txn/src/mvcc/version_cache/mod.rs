@@ -761,7 +761,7 @@ impl RecordObserver for VersionCache {
             }
         };
         let change = has_entry.then(|| to_cache_change(key, commit_ts, value)).flatten();
-        state.changes.push((key.into(), change.unwrap_or(CacheChange::Unknown)));
+        state.changes.push((CacheKey::from_slice(key), change.unwrap_or(CacheChange::Unknown)));
     }
 
     fn on_visible(&self) {
