@@ -51,10 +51,10 @@ pub(crate) fn separate_minus_signs(text: &mut Vec<u8>) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    const PIECES: [&str; 22] = [
+    pub(crate) const PIECES: [&str; 22] = [
         "a",
         "1",
         ".5",

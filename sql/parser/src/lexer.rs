@@ -160,8 +160,25 @@ pub(crate) fn is_double_byte(charset: Charset, text: &[u8]) -> bool {
 }
 
 /// Returns true if a byte can be part of an unquoted identifier.
-pub fn is_ident_byte(byte: u8) -> bool {
+pub const fn is_ident_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || byte >= 0x80
+}
+
+/// Whether each byte is part of an unquoted identifier in every character set.
+static IS_ASCII_IDENT: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte = 0;
+    while byte < 0x80 {
+        table[byte as usize] = is_ident_byte(byte);
+        byte += 1;
+    }
+    table
+};
+
+/// Returns the number of ASCII identifier characters at the start of `text`.
+#[inline]
+fn ascii_name_len(text: &[u8]) -> usize {
+    text.iter().position(|byte| !IS_ASCII_IDENT[usize::from(*byte)]).unwrap_or(text.len())
 }
 
 impl<'a> Lexer<'a> {
@@ -333,6 +350,38 @@ impl<'a> Lexer<'a> {
         Token { kind, start, end: self.pos }
     }
 
+    /// Skips the plain tokens that follow, without building them, and returns the end of the last token so far.
+    ///
+    /// A token is plain if it means the same under all options and next to any other token, and follows nothing
+    /// but whitespace: a name in ASCII, in backticks or not, or one of `(),=`. A word for which `stops_at`
+    /// returns true is not skipped. The function may stop early, but always at the end of a token, so it only
+    /// saves calls of [`Lexer::next_token`].
+    pub fn skip_plain_tokens(&mut self, stops_at: impl Fn(&[u8]) -> bool) -> usize {
+        loop {
+            let rest = self.src[self.pos..].trim_ascii_start();
+            let len = match rest {
+                [b'(' | b')' | b',' | b'=', ..] => 1,
+                [b'a'..=b'z' | b'A'..=b'Z', ..] => {
+                    let (word, after) = rest.split_at(ascii_name_len(rest));
+                    // A quote makes some letters the prefix of a literal.
+                    if matches!(after, [b'\'' | 0x80.., ..]) || stops_at(word) {
+                        return self.pos;
+                    }
+                    word.len()
+                }
+                [b'`', name @ ..] => match name.split_at(ascii_name_len(name)) {
+                    (_, [b'`', b'`', ..]) => return self.pos,
+                    (name, [b'`', ..]) => name.len() + 2,
+                    _ => return self.pos,
+                },
+                // Before a digit, a dot may begin a number.
+                [b'.', b'a'..=b'z' | b'A'..=b'Z' | b'`', ..] => 1,
+                _ => return self.pos,
+            };
+            self.pos = self.src.len() - rest.len() + len;
+        }
+    }
+
     /// Returns all the markup up to the end or the first invalid token.
     pub fn markup(mut self) -> Vec<Markup> {
         let mut markup = Vec::new();
@@ -444,6 +493,10 @@ impl<'a> Lexer<'a> {
 
     /// Skips the rest of an unquoted identifier.
     fn skip_name(&mut self) {
+        self.pos += ascii_name_len(&self.src[self.pos..]);
+        if self.byte_at(0).is_ascii() {
+            return;
+        }
         let Some(charset) = self.charset else { return self.skip_while(is_ident_byte) };
         while self.is_in_name() {
             self.pos += 1 + usize::from(is_double_byte(charset, &self.src[self.pos..]));

@@ -1,6 +1,9 @@
 //! Statement shapes, by which the plan cache finds a statement without parsing it.
 //!
-//! A scan of the tokens splits the text into a key and arguments. Texts with the same key differ only in
+//! A scan splits the text into a key and arguments. It skips names and punctuation byte by byte, and leaves
+//! literals, comments and everything unusual to the lexer.
+//!
+//! Texts with the same key differ only in
 //! their arguments, and have the same syntax tree apart from literals and the names of columns.
 //!
 //! | Argument | Example | The key keeps |
@@ -115,8 +118,14 @@ impl Shape {
             key.extend(version.get().to_be_bytes());
         }
         let keeps_comments = has_version_comment(&sql[..token.start]);
-        let shape =
-            Shape { key, arguments: Vec::new(), end: sql.len(), options, is_prepared, literals: Vec::new() };
+        let shape = Shape {
+            key,
+            arguments: Vec::new(),
+            end: sql.len(),
+            options,
+            is_prepared,
+            literals: Vec::with_capacity(16),
+        };
         let copied = if keeps_comments { 0 } else { token.start };
         Scanner { sql, lexer, token, previous_end: token.start, copied, keeps_comments, shape }.statement()
     }
@@ -167,6 +176,11 @@ impl Shape {
         let text = self.literal_text(sql, argument, element);
         let is_integer = text.len() <= 18 && text.iter().all(u8::is_ascii_digit);
         is_integer.then(|| text.iter().fold(0, |number, digit| number * 10 + i64::from(digit - b'0')))
+    }
+
+    /// Returns whether one literal of an argument is NULL.
+    pub fn is_null(&self, sql: &[u8], argument: usize, element: usize) -> bool {
+        self.literal_text(sql, argument, element).eq_ignore_ascii_case(b"NULL")
     }
 
     /// Returns one literal of an argument if it consists of digits and a decimal point.
@@ -232,7 +246,7 @@ impl<'a> Scanner<'a> {
             self.comments()?;
             match self.token.kind {
                 Tok::Error => return None,
-                _ if self.shape.is_prepared => self.bump(),
+                _ if self.shape.is_prepared => self.bump_with_plain_tokens(),
                 Tok::Param => return None,
                 _ if self.is("IN") => {
                     self.bump();
@@ -254,7 +268,7 @@ impl<'a> Scanner<'a> {
                         self.replace(span.clone(), b'L', kind as u8)?;
                         self.add(ArgumentKind::Literal, span, first);
                     }
-                    None => self.bump(),
+                    None => self.bump_with_plain_tokens(),
                 },
             }
             if self.shape.key.len() > KEY_BYTES_MAX {
@@ -285,6 +299,19 @@ impl<'a> Scanner<'a> {
 
     fn bump(&mut self) {
         self.previous_end = self.token.end;
+        self.token = self.lexer.next_token();
+    }
+
+    /// Consumes the current token, and those after it that would only be copied to the key.
+    fn bump_with_plain_tokens(&mut self) {
+        #[cfg(test)]
+        if tests::USES_FULL_LEXER.get() {
+            return self.bump();
+        }
+        let may_begin_argument = |word: &[u8]| {
+            ["IN", "VALUE", "VALUES"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword.as_bytes()))
+        };
+        self.previous_end = self.lexer.skip_plain_tokens(may_begin_argument);
         self.token = self.lexer.next_token();
     }
 
@@ -339,8 +366,7 @@ impl<'a> Scanner<'a> {
     /// Consumes a literal, if there is one, and returns the kind of its token.
     fn literal(&mut self) -> Option<Tok> {
         let start = self.token.start;
-        let mut lexer = self.lexer;
-        if self.is("_binary") && lexer.next_token().kind == Tok::Str {
+        if self.is("_binary") && { self.lexer }.next_token().kind == Tok::Str {
             let saved = self.checkpoint();
             self.bump();
             if self.eat(Tok::Str).is_none() {
@@ -494,6 +520,8 @@ impl<'a> Scanner<'a> {
 
 #[cfg(test)]
 mod tests {
+    use rutile_types::Charset;
+
     use super::*;
 
     fn scan(sql: &str) -> Option<Shape> {
@@ -502,6 +530,77 @@ mod tests {
 
     fn key(sql: &str) -> Vec<u8> {
         scan(sql).unwrap_or_else(|| panic!("{sql} has no shape")).key
+    }
+
+    thread_local! {
+        /// Makes the scanner take every token from the lexer.
+        pub(super) static USES_FULL_LEXER: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    }
+
+    #[test]
+    fn skipping_plain_tokens_agrees_with_the_lexer() {
+        const WORDS: [&str; 27] = [
+            "in",
+            "IN (1,2)",
+            "values",
+            "value (1)",
+            "(",
+            ")",
+            ",",
+            "=",
+            "<",
+            ".",
+            "`b`",
+            "``",
+            "x",
+            "N",
+            "b",
+            "_binary",
+            "'4D'",
+            "1e",
+            "0x",
+            "@",
+            ";",
+            "?",
+            "$",
+            "\x0b",
+            "\x0c",
+            "\t",
+            "t.",
+        ];
+        const HIGH_BYTES: [&[u8]; 5] = [b"\xa0", b"\x95\x60", b"\x95\x5c", b"\xc3\xa9", b"\xff"];
+        let charsets =
+            [None, Some(Charset::Utf8mb4), Some(Charset::Latin1), Some(Charset::Sjis), Some(Charset::Cp866)];
+        let words = crate::consumed::tests::PIECES.iter().chain(&WORDS).map(|piece| piece.as_bytes());
+        let pieces: Vec<&[u8]> = words.chain(HIGH_BYTES).collect();
+        let mut state = 1_u64;
+        let mut below = |bound: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (state >> 33) as usize % bound
+        };
+        let mut with_arguments = 0;
+        for _ in 0..300_000 {
+            let mut sql = ["select ", "insert t ", "("][below(3)].as_bytes().to_vec();
+            for _ in 0..1 + below(8) {
+                sql.extend_from_slice(pieces[below(pieces.len())]);
+                sql.extend((below(3) == 0).then_some(b' '));
+            }
+            let options = ParseOptions {
+                ansi_quotes: below(2) == 0,
+                no_backslash_escapes: below(2) == 0,
+                charset: charsets[below(charsets.len())],
+                ..ParseOptions::default()
+            };
+            let is_prepared = below(4) == 0;
+            let [skipping, full] = [false, true].map(|uses_full_lexer| {
+                USES_FULL_LEXER.set(uses_full_lexer);
+                Shape::scan(&sql, options, b"", is_prepared)
+            });
+            assert_eq!(skipping, full, "{} with {options:?}", sql.escape_ascii());
+            with_arguments += usize::from(full.is_some_and(|shape| !shape.arguments.is_empty()));
+        }
+        USES_FULL_LEXER.set(false);
+        assert!(with_arguments > 10_000, "{with_arguments}");
     }
 
     #[test]
