@@ -454,8 +454,7 @@ impl WeightTable {
     pub fn sort_key_into(self, text: &[u8], pad: bool, out: &mut Vec<u8>) {
         if pad && self.pads() {
             for level in 0..self.levels() {
-                let push = |weight: u16, out: &mut Vec<u8>| out.extend_from_slice(&weight.to_be_bytes());
-                super::push_padded(WeightIter::new(self, level, text), self.space(level), out, push);
+                self.padded_key_into(text, level, out);
             }
             return;
         }
@@ -467,11 +466,35 @@ impl WeightTable {
         }
     }
 
+    /// Appends the weights of one level, in the form that sorts as if `text` were padded with spaces.
+    fn padded_key_into(self, text: &[u8], level: usize, out: &mut Vec<u8>) {
+        let space = self.space(level);
+        let push = |weight: u16, out: &mut Vec<u8>| out.extend_from_slice(&weight.to_be_bytes());
+        if let Some(table) = self.latin1().filter(|_| text.is_ascii()) {
+            let weights = text.iter().map(|byte| u16::from(table[usize::from(*byte)]));
+            return super::push_padded(weights, space, out, push);
+        }
+        if let Some(table) = self.ascii_weights(text, level) {
+            let weights = text.iter().map(|byte| table[usize::from(*byte & 0x7f)]);
+            if weights.clone().all(|weight| weight != 0) {
+                return super::push_padded(weights, space, out, push);
+            }
+        }
+        super::push_padded(WeightIter::new(self, level, text), space, out, push);
+    }
+
+    /// Returns the weight of each character code, provided that `text` is ASCII and has at most one weight for
+    /// each character at this level. Zero is ambiguous: UCA ignores such a character, but in
+    /// [`WeightTable::General`] it is the weight of NUL.
+    fn ascii_weights(self, text: &[u8], level: usize) -> Option<&'static [u16; 0x80]> {
+        let has_contractions = self.tailoring(level).is_some_and(|t| !t.common().is_simple);
+        self.common().filter(|_| level == 0 && !has_contractions && text.is_ascii())?.first_chunk()
+    }
+
     /// Appends the weights of one level.
     pub fn level_key_into(self, text: &[u8], level: usize, out: &mut Vec<u8>) {
-        let has_contractions = self.tailoring(level).is_some_and(|t| !t.common().is_simple);
-        match self.common().filter(|_| level == 0 && !has_contractions) {
-            Some(common) if text.is_ascii() => {
+        match self.ascii_weights(text, level) {
+            Some(common) => {
                 let start = out.len();
                 out.resize(start + 2 * text.len(), 0);
                 let mut has_ignored = false;
@@ -486,7 +509,7 @@ impl WeightTable {
                     weights.filter(|w| *w != 0).for_each(|w| out.extend_from_slice(&w.to_be_bytes()));
                 }
             }
-            _ => WeightIter::new(self, level, text).for_each(|w| out.extend_from_slice(&w.to_be_bytes())),
+            None => WeightIter::new(self, level, text).for_each(|w| out.extend_from_slice(&w.to_be_bytes())),
         }
     }
 }
@@ -578,4 +601,36 @@ pub fn char_weights_equal(table: WeightTable, a: char, b: char) -> bool {
         };
         weights(a) == weights(b)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::list::Algorithm;
+    use super::super::{Collation, push_padded};
+    use super::*;
+
+    /// These keys are stored in indexes, so the loops for ASCII must not change a byte of them.
+    #[test]
+    fn padded_keys_of_ascii_text_have_the_weights_of_its_characters() {
+        let push = |weight: u16, out: &mut Vec<u8>| out.extend_from_slice(&weight.to_be_bytes());
+        for collation in Collation::ALL.iter().filter(|collation| collation.pads_space()) {
+            let Algorithm::Weights(table) = collation.info().algorithm else { continue };
+            for byte in 0..0x80 {
+                // The letters form contractions in several languages.
+                let text = [b'c', byte, byte, b'h', b' ', byte, b'a'];
+                for level in 0..table.levels() {
+                    let mut expected = Vec::new();
+                    push_padded(
+                        WeightIter::new(table, level, &text),
+                        table.space(level),
+                        &mut expected,
+                        push,
+                    );
+                    let mut key = Vec::new();
+                    table.padded_key_into(&text, level, &mut key);
+                    assert_eq!(key, expected, "{collation:?} {text:?}");
+                }
+            }
+        }
+    }
 }
