@@ -144,7 +144,7 @@ pub async fn alter(
     }
     ctx.temporary.put(database, table, Some(old.id));
     let copied = ctx.effects.affected_rows();
-    ctx.effects.set_info(format!("Records: {copied}  Duplicates: 0  Warnings: 0"));
+    ctx.effects.set_info(&[("Records", copied), ("Duplicates", 0), ("Warnings", 0)]);
     Ok(())
 }
 

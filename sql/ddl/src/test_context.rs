@@ -14,6 +14,7 @@ use rutile_client::StoreResponse;
 use rutile_client::Transport;
 use rutile_client::TransportError;
 use rutile_client::TxnMode;
+use rutile_executor::context::SessionContext;
 use rutile_expr::EvalContext;
 use rutile_proto::ids::StoreId;
 use rutile_proto::ids::{ClusterId, Timestamp};
@@ -102,27 +103,31 @@ impl Environment for NoServer {
 pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
     let client = Client::new(Arc::new(NoCluster));
     let db = DatabaseInfo { id: DatabaseId(1), name: "test".to_owned(), collation: Collation::DEFAULT };
-    StatementContext {
+    let session = SessionContext {
         connection_id: 1,
         client: client.clone(),
         catalog: None,
+        database: Some("test".to_owned()),
+        temporary: TemporaryTables::new(&Client::new(Arc::new(NoCluster)), MemoryBudget::new(0)).1,
+        statistics: Arc::default(),
+        vector_indexes: Arc::default(),
+        environment: Arc::new(NoServer),
+        settings: ExecutionSettings::default(),
+    };
+    StatementContext {
+        session: Arc::new(session),
+        inserted_rows: Mutex::default(),
         schema: Arc::new(InfoSchema::new(1, [(db, tables.to_vec())])),
         lease: rutile_cluster::membership::SchemaLease::default(),
-        database: Some("test".to_owned()),
         text: bytes::Bytes::new(),
         parse_options: rutile_parser::ParseOptions::default(),
         eval: Arc::new(EvalContext::default()),
         txn: StatementTxn::autocommit(client, TxnMode::Optimistic, false),
-        environment: Arc::new(NoServer),
         memory: Arc::default(),
-        settings: ExecutionSettings::default(),
         effects: Effects::default(),
         cancel: CancellationToken::new(),
         local_files: None,
-        temporary: TemporaryTables::new(&Client::new(Arc::new(NoCluster)), MemoryBudget::new(0)).1,
         locks: None,
-        statistics: Arc::default(),
-        vector_indexes: Arc::default(),
         past: Default::default(),
         planning_statistics: Mutex::default(),
         definitions: OnceLock::new(),

@@ -89,10 +89,7 @@ async fn write_rows(
     rows: ResultRows,
     ctx: &StatementContext,
 ) -> Result<u64> {
-    let mut stream = match rows {
-        ResultRows::Batches(batches) => futures::stream::iter(batches.into_iter().map(Ok)).boxed(),
-        ResultRows::Stream(stream) => stream,
-    };
+    let mut stream = rows.into_stream();
     let syncs = ctx.environment.variable(None, "select_into_disk_sync")?.0.as_u64() == Some(1);
     let mut count = 0;
     let mut out = Vec::new();

@@ -38,6 +38,7 @@ use self::operator::small_input::{self, Buffered};
 use self::operator::{ExecContext, cooperative, explain, limit, prepare};
 use crate::context::{Output, ResultRows, StatementContext};
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_error::Result;
 use rutile_planner::plan::physical::PhysicalNode;
 use rutile_planner::plan::{Plan, PlanBody};
@@ -49,7 +50,7 @@ use rutile_planner::plan::{Plan, PlanBody};
 /// Fails if a subquery or the statement fails, for example on a storage, evaluation or constraint error.
 /// Errors of a streamed query are returned by its stream.
 pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxFuture<'a, Result<Output>> {
-    Box::pin(async move {
+    boxed(|| async move {
         if let Some(txn) = own_writes::needing_reconciliation(plan, statement) {
             Box::pin(own_writes::reconcile_indexes(plan, txn, statement)).await?;
         }
@@ -58,11 +59,8 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
             PlanBody::Query(query) => {
                 let schema = Arc::clone(&query.schema);
                 if let (PhysicalNode::PointGet(get), None) = (&query.node, &plan.found_rows_limit) {
-                    let rows = point_get::run(get, &query.schema, &ctx, true).await?;
-                    return Ok(Output::Rows {
-                        schema,
-                        rows: ResultRows::Batches(rows.into_iter().collect()),
-                    });
+                    let row = point_get::read(get, &ctx, true).await?;
+                    return Ok(Output::Rows { rows: ResultRows::of_row(&schema, row)?, schema });
                 }
                 let rows = match &plan.found_rows_limit {
                     Some(clause) => {
@@ -91,13 +89,13 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
             }
             PlanBody::Explain(plan) => Box::pin(explain::run(plan, ctx)).await,
             PlanBody::Insert(plan) => {
-                dml::finish(Box::pin(insert::execute(plan, &ctx)).await, statement).await
+                dml::finish(boxed(|| insert::execute(plan, &ctx)).await, statement).await
             }
             PlanBody::Update(plan) => {
-                dml::finish(Box::pin(update::execute(plan, &ctx)).await, statement).await
+                dml::finish(boxed(|| update::execute(plan, &ctx)).await, statement).await
             }
             PlanBody::Delete(plan) => {
-                dml::finish(Box::pin(delete::execute(plan, &ctx)).await, statement).await
+                dml::finish(boxed(|| delete::execute(plan, &ctx)).await, statement).await
             }
         }
     })

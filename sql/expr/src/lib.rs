@@ -25,7 +25,7 @@ pub mod xml;
 
 pub use self::expr::eval::{EvalInput, EvalValue};
 pub use context::value_charge::ValueCharge;
-pub use context::{ConnectionInfo, EvalContext, OnBadValue, UserVars, Warnings};
+pub use context::{ConnectionInfo, EvalContext, EvalSession, OnBadValue, UserVars, Warnings};
 pub use expr::{Call, Coercibility, Expr, ScalarFunction, SideEffect, Volatility};
 pub use func::time::timestamp;
 pub use func::{registry, vector};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ahash::AHashMap;
 use bytes::Bytes;
 use futures::FutureExt;
+use rutile_base::future::boxed;
 use rutile_engine::instance::Counters;
 use rutile_engine::instance::drain::Phase;
 use rutile_engine::replica::Applier;
@@ -220,7 +221,7 @@ impl Conn {
             return Ok(AfterCommand::Continue);
         }
         // Box the future, so that idle connections do not hold the memory that a command needs.
-        Box::pin(self.command(payload)).await
+        boxed(|| self.command(payload)).await
     }
 
     /// Reports the error that closes the connection to the client, if that is still possible.

@@ -3,9 +3,9 @@
 
 use mysql_common::constants::CapabilityFlags;
 
-use super::codec::{PayloadReader, put_lenenc_int};
+use super::codec::PayloadReader;
 use super::params::{Signature, decode_execute};
-use super::response::{write_column, write_end, write_eof};
+use super::response::{write_columns, write_end, write_eof};
 use super::resultset::{RowFormat, write_point_row};
 use crate::connection_state::Conn;
 use rutile_engine::plan_cache::CachedStatement;
@@ -56,10 +56,7 @@ impl Conn {
 
     fn write_point_result(&mut self, result: &PointReadResult, format: RowFormat) -> bool {
         let charset = self.session.settings().results;
-        let columns = &result.read.schema.columns;
-        put_lenenc_int(self.io.begin_packet(), columns.len() as u64);
-        self.io.end_packet();
-        columns.iter().for_each(|column| write_column(&mut self.io, column, charset));
+        write_columns(&mut self.io, &result.read.schema, charset);
         if !self.capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF) {
             write_eof(&mut self.io, result.ok.status, 0);
         }

@@ -7,6 +7,7 @@ use rutile_expr::result_metadata::{
     MEDIUM_TEXT_BYTES_MAX, Metadata, Origin, TEXT_BYTES_MAX, display_bytes, display_chars,
 };
 use rutile_planner::plan::OutputColumn;
+use rutile_planner::plan::Schema;
 use rutile_planner::plan::schema::KeyFlags;
 use rutile_types::{Charset, Collation, MysqlType};
 
@@ -119,6 +120,25 @@ fn put_message(out: &mut Vec<u8>, message: &str, charset: Charset) {
         if out.len() > end {
             return out.truncate(start);
         }
+    }
+}
+
+/// Appends the number of columns of a result set, and their definitions. See [`write_column`] for `charset`.
+pub fn write_columns(io: &mut PacketIo, schema: &Schema, charset: Option<(Charset, u16)>) {
+    put_lenenc_int(io.begin_packet(), schema.len() as u64);
+    io.end_packet();
+    let collation_id = charset.map(|(_, id)| id);
+    let encode = |column| {
+        let mut definition = Vec::with_capacity(64);
+        put_column(&mut definition, column, charset);
+        definition
+    };
+    let (encoded_for, definitions) =
+        schema.definitions.0.get_or_init(|| (collation_id, schema.columns.iter().map(encode).collect()));
+    if *encoded_for == collation_id {
+        definitions.iter().for_each(|definition| io.write(definition));
+    } else {
+        schema.columns.iter().for_each(|column| write_column(io, column, charset));
     }
 }
 

@@ -1,16 +1,19 @@
-//! Encodes rows from Arrow columns or from a point read into the output buffer, in the text (COM_QUERY) or
+//! Encodes rows from Arrow columns, a single row or a point read into the output buffer, in the text (COM_QUERY) or
 //! binary (COM_STMT_EXECUTE) protocol. Each column's array and type are matched once per batch, and most
 //! cells are written without allocating.
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, BinaryArray, Decimal128Array, Decimal256Array, Float64Array, Int64Array,
-    StringArray, UInt64Array,
-};
+use std::slice;
+
+use arrow::array::GenericByteArray;
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::datatypes::{BinaryType, ByteArrayType, Utf8Type};
 use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Float64Type, Int64Type, UInt64Type, i256};
 use arrow::record_batch::RecordBatch;
 use rutile_error::{Error, Result};
 use rutile_executor::operator::scan::point_read::{PointCell, PointRead, PointRow};
 use rutile_planner::plan::OutputColumn;
+use rutile_types::Datum;
+use rutile_types::array::Scalar;
 use rutile_types::field_type::NOT_FIXED_DECIMALS;
 use rutile_types::{Charset, Duration, MysqlType, Time, TimeZone, number};
 
@@ -28,28 +31,90 @@ pub enum RowFormat {
 const NULL_CELL: u8 = 0xfb;
 const NO_ELEMS: &[String] = &[];
 
+/// The values of one column: those of an array, or the one value of a single row.
+enum Values<'a> {
+    Null,
+    Int(&'a [i64]),
+    UInt(&'a [u64]),
+    Double(&'a [f64]),
+    /// Unscaled values and their scale.
+    Decimal128(&'a [i128], u32),
+    Decimal256(&'a [i256], u32),
+    Text(Texts<'a>),
+    Bytes(ByteStrings<'a>),
+}
+
+enum Strings<'a, T: ByteArrayType> {
+    Array(&'a GenericByteArray<T>),
+    One(&'a T::Native),
+}
+
+type Texts<'a> = Strings<'a, Utf8Type>;
+type ByteStrings<'a> = Strings<'a, BinaryType>;
+
+impl<T: ByteArrayType> Strings<'_, T> {
+    fn get(&self, row: usize) -> &T::Native {
+        match self {
+            Strings::Array(array) => array.value(row),
+            Strings::One(value) => value,
+        }
+    }
+}
+
+impl<'a> Values<'a> {
+    fn of_array(array: &'a ArrayRef, column: &OutputColumn) -> Result<Values<'a>> {
+        Ok(match array.data_type() {
+            DataType::Null => Values::Null,
+            DataType::Int64 => Values::Int(array.as_primitive::<Int64Type>().values()),
+            DataType::UInt64 => Values::UInt(array.as_primitive::<UInt64Type>().values()),
+            DataType::Float64 => Values::Double(array.as_primitive::<Float64Type>().values()),
+            DataType::Decimal128(_, scale) => {
+                Values::Decimal128(array.as_primitive::<Decimal128Type>().values(), (*scale).max(0) as u32)
+            }
+            DataType::Decimal256(_, scale) => {
+                Values::Decimal256(array.as_primitive::<Decimal256Type>().values(), (*scale).max(0) as u32)
+            }
+            DataType::Utf8 => Values::Text(Strings::Array(array.as_string::<i32>())),
+            DataType::Binary => Values::Bytes(Strings::Array(array.as_binary::<i32>())),
+            other => return Err(Error::internal(format!("cannot encode {other} as {:?}", column.ty.tp))),
+        })
+    }
+
+    fn of_scalar(scalar: &'a Scalar<'a>) -> Values<'a> {
+        match scalar {
+            Scalar::Null => Values::Null,
+            Scalar::Int(value) => Values::Int(slice::from_ref(value)),
+            Scalar::UInt(value) => Values::UInt(slice::from_ref(value)),
+            Scalar::Double(value) => Values::Double(slice::from_ref(value)),
+            Scalar::Decimal128(value, scale) => Values::Decimal128(slice::from_ref(value), (*scale).into()),
+            Scalar::String(text) => Values::Text(Strings::One(*text)),
+            Scalar::Bytes(bytes) => Values::Bytes(Strings::One(*bytes)),
+        }
+    }
+}
+
 /// One column of a batch, ready to write cells.
 enum Cells<'a> {
     Null,
-    Int(&'a Int64Array, IntWidth),
-    UInt(&'a UInt64Array, IntWidth),
+    Int(&'a [i64], IntWidth),
+    UInt(&'a [u64], IntWidth),
     /// UNSIGNED ZEROFILL: padded to a width in text.
-    ZeroFilled(&'a UInt64Array, IntWidth, usize),
-    Bit(&'a UInt64Array, usize),
-    Double(&'a Float64Array, u8),
-    Float(&'a Float64Array, u8),
+    ZeroFilled(&'a [u64], IntWidth, usize),
+    Bit(&'a [u64], usize),
+    Double(&'a [f64], u8),
+    Float(&'a [f64], u8),
     /// A DECIMAL with its scale and its ZEROFILL width.
-    Decimal128(&'a Decimal128Array, u32, usize),
-    Decimal256(&'a Decimal256Array, u32, usize),
+    Decimal128(&'a [i128], u32, usize),
+    Decimal256(&'a [i256], u32, usize),
     /// Text in UTF-8, to be sent in a character set.
-    Text(&'a StringArray, Charset),
-    Bytes(&'a BinaryArray),
-    Json(&'a BinaryArray, Charset),
-    Date(&'a UInt64Array),
-    DateTime(&'a UInt64Array, u8),
-    Time(&'a Int64Array, u8),
-    Enum(&'a UInt64Array, &'a [String], Charset),
-    Set(&'a UInt64Array, &'a [String], Charset),
+    Text(Texts<'a>, Charset),
+    Bytes(ByteStrings<'a>),
+    Json(ByteStrings<'a>, Charset),
+    Date(&'a [u64]),
+    DateTime(&'a [u64], u8),
+    Time(&'a [i64], u8),
+    Enum(&'a [u64], &'a [String], Charset),
+    Set(&'a [u64], &'a [String], Charset),
 }
 
 /// Bytes of an integer in a binary row.
@@ -141,7 +206,7 @@ impl<'a> BatchWriter<'a> {
         }
         let prepare = |(array, column): (&'a ArrayRef, &'a OutputColumn)| {
             let nulls = (array.null_count() > 0).then_some(array.as_ref());
-            Ok((nulls, cells(array, column, charset)?))
+            Ok((nulls, cells(Values::of_array(array, column)?, column, charset)))
         };
         let cells = arrays.iter().zip(columns).map(prepare).collect::<Result<Vec<_>>>()?;
         Ok(BatchWriter { cells, format })
@@ -151,15 +216,35 @@ impl<'a> BatchWriter<'a> {
     pub fn write_row(&self, row: usize, out: &mut Vec<u8>) {
         let encoder = RowEncoder::begin(self.format, self.cells.len(), out);
         for (column, (nulls, cells)) in self.cells.iter().enumerate() {
-            match cells {
-                _ if nulls.is_some_and(|array| array.is_null(row)) => encoder.put_null(column, out),
-                Cells::Null => encoder.put_null(column, out),
-                Cells::Int(array, width) => encoder.put_integer(array.value(row), || *width, out),
-                Cells::UInt(array, width) => encoder.put_integer(array.value(row), || *width, out),
-                _ if self.format == RowFormat::Text => put_text_cell(cells, row, out),
-                _ => put_binary_cell(cells, row, out),
+            if nulls.is_some_and(|array| array.is_null(row)) {
+                encoder.put_null(column, out);
+            } else {
+                encoder.put_cell(cells, column, row, out);
             }
         }
+    }
+}
+
+/// Converts the TIMESTAMP values of a row to `zone`.
+pub(super) fn localize(values: &mut [Datum], columns: &[OutputColumn], zone: &TimeZone) {
+    for (value, column) in values.iter_mut().zip(columns).filter(|(_, column)| column.ty.is_timestamp()) {
+        (*value, _) = rutile_expr::timestamp::local_value(zone, std::mem::take(value), &column.ty);
+    }
+}
+
+/// Appends the payload of a [`SingleRow`](rutile_executor::context::SingleRow); `charset` is
+/// `character_set_results`.
+pub(super) fn write_single_row(
+    values: &[Datum],
+    columns: &[OutputColumn],
+    format: RowFormat,
+    charset: Option<Charset>,
+    out: &mut Vec<u8>,
+) {
+    let encoder = RowEncoder::begin(format, columns.len(), out);
+    for (index, (value, column)) in values.iter().zip(columns).enumerate() {
+        let scalar = Scalar::of(value, &column.ty).expect("a single row has the form of its columns");
+        encoder.put_cell(&cells(Values::of_scalar(&scalar), column, charset), index, 0, out);
     }
 }
 
@@ -210,6 +295,17 @@ impl RowEncoder {
         RowEncoder { format, bitmap }
     }
 
+    #[inline]
+    fn put_cell(self, cells: &Cells<'_>, column: usize, row: usize, out: &mut Vec<u8>) {
+        match cells {
+            Cells::Null => self.put_null(column, out),
+            Cells::Int(values, width) => self.put_integer(values[row], || *width, out),
+            Cells::UInt(values, width) => self.put_integer(values[row], || *width, out),
+            _ if self.format == RowFormat::Text => put_text_cell(cells, row, out),
+            _ => put_binary_cell(cells, row, out),
+        }
+    }
+
     fn put_null(self, column: usize, out: &mut Vec<u8>) {
         match self.format {
             RowFormat::Text => out.push(NULL_CELL),
@@ -228,7 +324,7 @@ impl RowEncoder {
     }
 }
 
-fn cells<'a>(array: &'a ArrayRef, column: &'a OutputColumn, charset: Option<Charset>) -> Result<Cells<'a>> {
+fn cells<'a>(values: Values<'a>, column: &'a OutputColumn, charset: Option<Charset>) -> Cells<'a> {
     use MysqlType as T;
     let ty = &column.ty;
     let target = charset.unwrap_or_else(|| ty.collation.charset());
@@ -236,71 +332,56 @@ fn cells<'a>(array: &'a ArrayRef, column: &'a OutputColumn, charset: Option<Char
     let digits = ty.decimals;
     let width = int_width(column);
     let zerofill_width = if ty.zerofill { ty.flen.min(255) as usize } else { 0 };
-    Ok(match (array.data_type(), ty.tp) {
-        (DataType::Null, _) => Cells::Null,
-        (DataType::UInt64, T::Bit) => {
-            Cells::Bit(array.as_primitive::<UInt64Type>(), (ty.flen.clamp(1, 64) as usize).div_ceil(8))
+    match (values, ty.tp) {
+        (Values::Null, _) => Cells::Null,
+        (Values::UInt(values), T::Bit) => Cells::Bit(values, (ty.flen.clamp(1, 64) as usize).div_ceil(8)),
+        (Values::UInt(values), T::Year) => Cells::ZeroFilled(values, width, 4),
+        (Values::UInt(values), T::Enum) => Cells::Enum(values, elems, target),
+        (Values::UInt(values), T::Set) => Cells::Set(values, elems, target),
+        (Values::UInt(values), T::Date) => Cells::Date(values),
+        (Values::UInt(values), T::DateTime | T::Timestamp) => Cells::DateTime(values, digits.min(6)),
+        (Values::UInt(values), _) if ty.zerofill => {
+            Cells::ZeroFilled(values, width, ty.flen.min(255) as usize)
         }
-        (DataType::UInt64, T::Year) => Cells::ZeroFilled(array.as_primitive::<UInt64Type>(), width, 4),
-        (DataType::UInt64, T::Enum) => Cells::Enum(array.as_primitive::<UInt64Type>(), elems, target),
-        (DataType::UInt64, T::Set) => Cells::Set(array.as_primitive::<UInt64Type>(), elems, target),
-        (DataType::UInt64, T::Date) => Cells::Date(array.as_primitive::<UInt64Type>()),
-        (DataType::UInt64, T::DateTime | T::Timestamp) => {
-            Cells::DateTime(array.as_primitive::<UInt64Type>(), digits.min(6))
-        }
-        (DataType::UInt64, _) if ty.zerofill => {
-            Cells::ZeroFilled(array.as_primitive::<UInt64Type>(), width, ty.flen.min(255) as usize)
-        }
-        (DataType::UInt64, _) => Cells::UInt(array.as_primitive::<UInt64Type>(), width),
-        (DataType::Int64, T::Time) => Cells::Time(array.as_primitive::<Int64Type>(), digits.min(6)),
-        (DataType::Int64, _) => Cells::Int(array.as_primitive::<Int64Type>(), width),
-        (DataType::Float64, T::Float) => Cells::Float(array.as_primitive::<Float64Type>(), digits),
-        (DataType::Float64, _) => Cells::Double(array.as_primitive::<Float64Type>(), digits),
-        (DataType::Decimal128(_, scale), _) => {
-            Cells::Decimal128(array.as_primitive::<Decimal128Type>(), (*scale).max(0) as u32, zerofill_width)
-        }
-        (DataType::Decimal256(_, scale), _) => {
-            Cells::Decimal256(array.as_primitive::<Decimal256Type>(), (*scale).max(0) as u32, zerofill_width)
-        }
-        (DataType::Utf8, _) => Cells::Text(array.as_string::<i32>(), target),
-        (DataType::Binary, T::Json) => {
-            Cells::Json(array.as_binary::<i32>(), charset.unwrap_or(Charset::Utf8mb4))
-        }
-        (DataType::Binary, _) => Cells::Bytes(array.as_binary::<i32>()),
-        (other, tp) => return Err(Error::internal(format!("cannot encode {other} as {tp:?}"))),
-    })
+        (Values::UInt(values), _) => Cells::UInt(values, width),
+        (Values::Int(values), T::Time) => Cells::Time(values, digits.min(6)),
+        (Values::Int(values), _) => Cells::Int(values, width),
+        (Values::Double(values), T::Float) => Cells::Float(values, digits),
+        (Values::Double(values), _) => Cells::Double(values, digits),
+        (Values::Decimal128(values, scale), _) => Cells::Decimal128(values, scale, zerofill_width),
+        (Values::Decimal256(values, scale), _) => Cells::Decimal256(values, scale, zerofill_width),
+        (Values::Text(values), _) => Cells::Text(values, target),
+        (Values::Bytes(values), T::Json) => Cells::Json(values, charset.unwrap_or(Charset::Utf8mb4)),
+        (Values::Bytes(values), _) => Cells::Bytes(values),
+    }
 }
 
 fn put_text_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
     let mut buffer = itoa::Buffer::new();
     match cells {
-        Cells::ZeroFilled(array, _, width) => {
-            let digits = buffer.format(array.value(row)).as_bytes();
+        Cells::ZeroFilled(values, _, width) => {
+            let digits = buffer.format(values[row]).as_bytes();
             let padding = width.saturating_sub(digits.len());
             put_lenenc_int(out, (padding + digits.len()) as u64);
             out.resize(out.len() + padding, b'0');
             out.extend_from_slice(digits);
         }
-        Cells::Date(array) => with_length(out, |out| put_date(out, Time(array.value(row)))),
-        Cells::DateTime(array, fsp) => with_length(out, |out| {
-            let time = Time(array.value(row));
+        Cells::Date(values) => with_length(out, |out| put_date(out, Time(values[row]))),
+        Cells::DateTime(values, fsp) => with_length(out, |out| {
+            let time = Time(values[row]);
             put_date(out, time);
             out.push(b' ');
             put_time_of_day(out, time.hour(), time.minute(), time.second(), time.micros(), *fsp);
         }),
-        Cells::Time(array, fsp) => with_length(out, |out| {
-            let time = Duration(array.value(row));
+        Cells::Time(values, fsp) => with_length(out, |out| {
+            let time = Duration(values[row]);
             if time.is_negative() {
                 out.push(b'-');
             }
             put_time_of_day(out, time.hours(), time.minutes(), time.seconds(), time.micros(), *fsp);
         }),
-        Cells::Double(array, digits) => {
-            put_lenenc_bytes(out, double_text(array.value(row), *digits).as_bytes())
-        }
-        Cells::Float(array, digits) => {
-            put_lenenc_bytes(out, float_text(array.value(row), *digits).as_bytes())
-        }
+        Cells::Double(values, digits) => put_lenenc_bytes(out, double_text(values[row], *digits).as_bytes()),
+        Cells::Float(values, digits) => put_lenenc_bytes(out, float_text(values[row], *digits).as_bytes()),
         _ => put_string_cell(cells, row, out),
     }
 }
@@ -308,9 +389,9 @@ fn put_text_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
 /// Cells that are length-encoded strings in both formats.
 fn put_string_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
     match cells {
-        Cells::Bit(array, bytes) => put_lenenc_bytes(out, &array.value(row).to_be_bytes()[8 - bytes..]),
-        Cells::Decimal128(array, scale, zerofill_width) => with_length(out, |out| {
-            let value = array.value(row);
+        Cells::Bit(values, bytes) => put_lenenc_bytes(out, &values[row].to_be_bytes()[8 - bytes..]),
+        Cells::Decimal128(values, scale, zerofill_width) => with_length(out, |out| {
+            let value = values[row];
             let mut digits = itoa::Buffer::new();
             let digits = digits.format(value.unsigned_abs());
             if digits.len() < *zerofill_width {
@@ -324,27 +405,27 @@ fn put_string_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
                 put_decimal(out, value < 0, digits.as_bytes(), *scale as usize)
             }
         }),
-        Cells::Decimal256(array, scale, zerofill_width) => with_length(out, |out| {
-            let value = array.value(row);
+        Cells::Decimal256(values, scale, zerofill_width) => with_length(out, |out| {
+            let value = values[row];
             let negative = value < i256::ZERO;
             let digits = format!("{:0>zerofill_width$}", value.wrapping_abs().to_string());
             put_decimal(out, negative, digits.as_bytes(), *scale as usize);
         }),
-        Cells::Text(array, charset) => put_text(out, array.value(row), *charset),
-        Cells::Bytes(array) => put_lenenc_bytes(out, array.value(row)),
-        Cells::Json(array, charset) => {
-            put_text(out, &rutile_types::json::to_string(array.value(row)), *charset)
+        Cells::Text(values, charset) => put_text(out, values.get(row), *charset),
+        Cells::Bytes(values) => put_lenenc_bytes(out, values.get(row)),
+        Cells::Json(values, charset) => {
+            put_text(out, &rutile_types::json::to_string(values.get(row)), *charset)
         }
-        Cells::Enum(array, elems, charset) => {
-            let index = array.value(row) as usize;
+        Cells::Enum(values, elems, charset) => {
+            let index = values[row] as usize;
             put_text(
                 out,
                 index.checked_sub(1).and_then(|i| elems.get(i)).map_or("", String::as_str),
                 *charset,
             );
         }
-        Cells::Set(array, elems, charset) => {
-            let bits = array.value(row);
+        Cells::Set(values, elems, charset) => {
+            let bits = values[row];
             let members = elems.iter().enumerate().filter(|(i, _)| *i < 64 && bits & (1 << i) != 0);
             let joined = members.map(|(_, elem)| elem.as_str()).collect::<Vec<_>>().join(",");
             put_text(out, &joined, *charset);
@@ -355,16 +436,16 @@ fn put_string_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
 
 fn put_binary_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
     match cells {
-        Cells::ZeroFilled(array, width, _) => put_int(out, array.value(row), *width),
+        Cells::ZeroFilled(values, width, _) => put_int(out, values[row], *width),
         // A sum that has overflowed is sent as 0, as it is in text.
-        Cells::Double(array, _) => {
-            let value = Some(array.value(row)).filter(|value| value.is_finite());
+        Cells::Double(values, _) => {
+            let value = Some(values[row]).filter(|value| value.is_finite());
             out.extend_from_slice(&value.unwrap_or_default().to_le_bytes());
         }
-        Cells::Float(array, _) => out.extend_from_slice(&(array.value(row) as f32).to_le_bytes()),
-        Cells::Date(array) => put_binary_datetime(out, Time(array.value(row)), true),
-        Cells::DateTime(array, _) => put_binary_datetime(out, Time(array.value(row)), false),
-        Cells::Time(array, _) => put_binary_time(out, Duration(array.value(row))),
+        Cells::Float(values, _) => out.extend_from_slice(&(values[row] as f32).to_le_bytes()),
+        Cells::Date(values) => put_binary_datetime(out, Time(values[row]), true),
+        Cells::DateTime(values, _) => put_binary_datetime(out, Time(values[row]), false),
+        Cells::Time(values, _) => put_binary_time(out, Duration(values[row])),
         _ => put_string_cell(cells, row, out),
     }
 }
@@ -510,6 +591,7 @@ fn float_text(value: f64, decimals: u8) -> String {
 mod tests {
     use std::sync::Arc;
 
+    use arrow::array::{Decimal128Array, Decimal256Array, Float64Array, Int64Array, UInt64Array};
     use rutile_types::FieldType;
 
     use super::*;

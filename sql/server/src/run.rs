@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
+use rutile_base::future::boxed;
 use rutile_engine::session::{OkInfo, QueryResult, ResultSet, StatementRequest};
 use rutile_engine::session::{ProcedureResult, ResultSink};
 use rutile_engine::variables::SessionSettings;
@@ -15,13 +16,14 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::{LocalFileRequest, LocalFiles, ResultRows, RowBuffer, StatementContext};
 use rutile_parser::ast::Statement;
 use rutile_planner::plan::{Schema, SchemaRef};
+use rutile_types::Datum;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::codec::{PayloadReader, put_lenenc_int};
+use super::codec::PayloadReader;
 use super::packet::PacketIo;
-use super::response::{write_column, write_end, write_eof, write_ok};
-use super::resultset::{BatchWriter, RowFormat, normalize};
+use super::response::{write_columns, write_end, write_eof, write_ok};
+use super::resultset::{BatchWriter, RowFormat, localize, normalize, write_single_row};
 use crate::connection_state::{Conn, Cursor};
 use crate::error::ConnectionError;
 
@@ -39,7 +41,7 @@ impl Conn {
     ) -> ConnResult<bool> {
         let started = match *statement {
             Statement::Call(_) | Statement::Execute { .. } => {
-                Box::pin(self.start_call(statement, request, format)).await?
+                boxed(|| self.start_call(statement, request, format)).await?
             }
             _ => self.start_statement(statement, request).await?,
         };
@@ -232,8 +234,7 @@ impl Conn {
             }
         };
         let charset = self.session.settings().results;
-        write_column_count(&mut self.io, schema.len());
-        schema.columns.iter().for_each(|column| write_column(&mut self.io, column, charset));
+        write_columns(&mut self.io, &schema, charset);
         ok.status.insert(StatusFlags::SERVER_STATUS_CURSOR_EXISTS);
         write_end(&mut self.io, self.capabilities, &ok);
         if let Some(state) = self.statements.get_mut(&id) {
@@ -328,11 +329,6 @@ fn client_disconnected() -> ConnectionError {
     ConnectionError::Io(std::io::ErrorKind::ConnectionAborted.into())
 }
 
-fn write_column_count(io: &mut PacketIo, columns: usize) {
-    put_lenenc_int(io.begin_packet(), columns as u64);
-    io.end_packet();
-}
-
 /// Returns the next batch, or an I/O error if the client disconnects while it is being computed.
 async fn next_batch(
     io: &PacketIo,
@@ -367,6 +363,18 @@ impl RowSender {
         // Accounts for the memory of batches waiting on a slow client.
         let mut reservation = context.memory.reserve();
         match rows {
+            ResultRows::Single(row) => {
+                let mut values = row.into_values();
+                reservation.force_resize(values.iter().filter_map(Datum::as_bytes).map(<[u8]>::len).sum());
+                self.begin(io, status);
+                let charset = self.charset.map(|(charset, _)| charset);
+                let columns = &self.schema.columns;
+                localize(&mut values, columns, &context.eval.time_zone);
+                write_single_row(&values, columns, self.format, charset, io.begin_packet());
+                io.end_packet();
+                self.sent += 1;
+                io.flush_if_large().await?;
+            }
             ResultRows::Batches(batches) => {
                 reservation.force_resize(batches.iter().map(RecordBatch::get_array_memory_size).sum());
                 self.begin(io, status);
@@ -404,8 +412,7 @@ impl RowSender {
     }
 
     fn begin(&self, io: &mut PacketIo, status: StatusFlags) {
-        write_column_count(io, self.schema.len());
-        self.schema.columns.iter().for_each(|column| write_column(io, column, self.charset));
+        write_columns(io, &self.schema, self.charset);
         if !self.capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF) {
             write_eof(io, status, 0);
         }

@@ -14,6 +14,7 @@ use ethnum::I256;
 use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
 use rutile_error::{Error, Result};
 
+use crate::MysqlType;
 use crate::decimal::DECIMAL_PRECISION_MAX;
 use crate::field_type::Family;
 use crate::{Datum, Decimal, Duration, FieldType, Time};
@@ -113,6 +114,46 @@ impl<'a> DatumReader<'a> {
 #[must_use]
 pub fn datum_at(array: &dyn Array, field_type: &FieldType, row: usize) -> Datum {
     DatumReader::new(array, field_type).get(row)
+}
+
+/// A value as an array stores it.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Scalar<'a> {
+    Null,
+    Int(i64),
+    UInt(u64),
+    Double(f64),
+    /// The unscaled value and the scale.
+    Decimal128(i128, u8),
+    String(&'a str),
+    Bytes(&'a [u8]),
+}
+
+impl<'a> Scalar<'a> {
+    /// Returns the form of `value` in an array of this type, provided that reading that array returns the
+    /// same value. Returns `None` for a value that a [`ColumnBuilder`] converts, and for a wide DECIMAL.
+    #[must_use]
+    pub fn of(value: &'a Datum, field_type: &FieldType) -> Option<Scalar<'a>> {
+        let is_duration = field_type.tp == MysqlType::Time;
+        let is_time = matches!(field_type.tp, MysqlType::Date | MysqlType::DateTime | MysqlType::Timestamp);
+        Some(match (value, field_type.arrow()) {
+            (Datum::Null, _) => Scalar::Null,
+            (Datum::Int(value), DataType::Int64) if !is_duration => Scalar::Int(*value),
+            (Datum::Duration(value), DataType::Int64) if is_duration => Scalar::Int(value.0),
+            (Datum::UInt(value), DataType::UInt64) if !is_time => Scalar::UInt(*value),
+            (Datum::Time(value), DataType::UInt64) if is_time => Scalar::UInt(value.0),
+            (Datum::Double(value), DataType::Float64) => Scalar::Double(*value),
+            (Datum::Decimal(value), DataType::Decimal128(precision, scale))
+                if value.scale() == scale as u8 =>
+            {
+                let fits = |unscaled: &i128| unscaled.unsigned_abs() < 10_u128.pow(precision.into());
+                Scalar::Decimal128(value.unscaled_i128().filter(fits)?, value.scale())
+            }
+            (Datum::String(text), DataType::Utf8) => Scalar::String(text),
+            (Datum::Bytes(bytes), DataType::Binary) => Scalar::Bytes(bytes),
+            _ => return None,
+        })
+    }
 }
 
 /// Builds an Arrow array from datums of one field type.

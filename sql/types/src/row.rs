@@ -35,40 +35,117 @@ const HEADER_SIZE_BYTES: usize = 6;
 
 /// Encodes a row from column ids and values, given in any order. Only the id is stored for a NULL.
 pub fn encode(columns: &[(i64, &Datum)], out: &mut Vec<u8>) {
-    let mut present: Vec<(u32, &Datum)> = Vec::with_capacity(columns.len());
-    let mut nulls: Vec<u32> = Vec::new();
+    let mut writer = RowWriter::with_capacity(columns.len());
     for (id, value) in columns {
-        let id = u32::try_from(*id).expect("column ids are small positive numbers");
-        if value.is_null() { nulls.push(id) } else { present.push((id, value)) }
+        writer.push(*id, value);
     }
-    present.sort_unstable_by_key(|(id, _)| *id);
-    nulls.sort_unstable();
-    let capacity: usize = present.iter().map(|(_, value)| value.as_bytes().map_or(8, <[u8]>::len)).sum();
-    let mut values = Vec::with_capacity(capacity);
-    let mut ends = Vec::with_capacity(present.len());
-    for (_, value) in &present {
-        encode_value(value, &mut values);
-        ends.push(values.len() as u32);
+    writer.finish_into(out);
+}
+
+/// The value of a cell that is about to be encoded.
+#[derive(Clone, Copy)]
+enum CellValue<'a> {
+    /// Bytes that are stored as they are.
+    Encoded(&'a [u8]),
+    /// A range of [`RowWriter::numbers`].
+    Number { start: u32, len: u8 },
+}
+
+/// Collects the cells of a row in any order, and then encodes it with one copy of each string.
+pub struct RowWriter<'a> {
+    present: Vec<(u32, CellValue<'a>)>,
+    nulls: Vec<u32>,
+    /// The encoded values that are not strings.
+    numbers: Vec<u8>,
+    /// The size of all encoded values.
+    value_bytes: usize,
+}
+
+impl<'a> RowWriter<'a> {
+    /// Creates a writer for about `columns` cells.
+    #[must_use]
+    pub fn with_capacity(columns: usize) -> RowWriter<'a> {
+        let numbers = Vec::with_capacity(8 * columns);
+        RowWriter { present: Vec::with_capacity(columns), nulls: Vec::new(), numbers, value_bytes: 0 }
     }
-    let max_id = present.iter().map(|(id, _)| *id).chain(nulls.iter().copied()).max().unwrap_or(0);
-    let large = max_id > 0xFF || values.len() > 0xFFFF;
-    let (id_bytes, end_bytes) = if large { (4, 4) } else { (1, 2) };
-    out.reserve(HEADER_SIZE_BYTES + columns.len() * id_bytes + ends.len() * end_bytes + values.len());
-    let version = if writes_test_format() { TEST_VERSION } else { VERSION };
-    out.extend_from_slice(&[version, if large { FLAG_LARGE } else { 0 }]);
-    out.extend_from_slice(&(present.len() as u16).to_le_bytes());
-    out.extend_from_slice(&(nulls.len() as u16).to_le_bytes());
-    for id in present.iter().map(|(id, _)| *id).chain(nulls) {
-        if large { out.extend_from_slice(&id.to_le_bytes()) } else { out.push(id as u8) }
-    }
-    for end in ends {
-        if large {
-            out.extend_from_slice(&end.to_le_bytes())
-        } else {
-            out.extend_from_slice(&(end as u16).to_le_bytes())
+
+    /// Adds the value of a column.
+    pub fn push(&mut self, column_id: i64, value: &'a Datum) {
+        match value {
+            Datum::Null => self.push_cell(column_id, Cell::Null),
+            Datum::String(text) => self.push_cell(column_id, Cell::Value(text.as_bytes())),
+            Datum::Bytes(bytes) => self.push_cell(column_id, Cell::Value(bytes)),
+            _ => {
+                let start = self.numbers.len();
+                encode_value(value, &mut self.numbers);
+                let len = self.numbers.len() - start;
+                self.value_bytes += len;
+                self.present
+                    .push((stored_id(column_id), CellValue::Number { start: start as u32, len: len as u8 }));
+            }
         }
     }
-    out.extend_from_slice(&values);
+
+    /// Adds a cell of another row, without decoding it. A missing cell stays missing.
+    #[inline]
+    pub fn push_cell(&mut self, column_id: i64, cell: Cell<'a>) {
+        match cell {
+            Cell::Missing => {}
+            Cell::Null => self.nulls.push(stored_id(column_id)),
+            Cell::Value(bytes) => {
+                self.value_bytes += bytes.len();
+                self.present.push((stored_id(column_id), CellValue::Encoded(bytes)));
+            }
+        }
+    }
+
+    /// Appends the row to `out`, which gets no more capacity than it needs.
+    pub fn finish_into(self, out: &mut Vec<u8>) {
+        let RowWriter { mut present, mut nulls, numbers, value_bytes } = self;
+        if !present.is_sorted_by_key(|(id, _)| *id) {
+            present.sort_unstable_by_key(|(id, _)| *id);
+        }
+        nulls.sort_unstable();
+        let id_max = present.last().map_or(0, |(id, _)| *id).max(nulls.last().copied().unwrap_or(0));
+        let large = id_max > 0xFF || value_bytes > 0xFFFF;
+        let (id_bytes, end_bytes) = if large { (4, 4) } else { (1, 2) };
+        let ids_len = (present.len() + nulls.len()) * id_bytes;
+        let ends_len = present.len() * end_bytes;
+        let len = HEADER_SIZE_BYTES + ids_len + ends_len + value_bytes;
+        if out.is_empty() {
+            out.reserve_exact(len)
+        } else {
+            out.reserve(len)
+        }
+
+        let version = if writes_test_format() { TEST_VERSION } else { VERSION };
+        out.extend_from_slice(&[version, if large { FLAG_LARGE } else { 0 }]);
+        out.extend_from_slice(&(present.len() as u16).to_le_bytes());
+        out.extend_from_slice(&(nulls.len() as u16).to_le_bytes());
+        let bytes_of = |value: CellValue<'a>| match value {
+            CellValue::Encoded(bytes) => bytes,
+            CellValue::Number { start, len } => &numbers[start as usize..][..usize::from(len)],
+        };
+        let ids = present.iter().map(|(id, _)| *id).chain(nulls.iter().copied());
+        let ends = present.iter().scan(0, |end, (_, value)| {
+            *end += bytes_of(*value).len() as u32;
+            Some(*end)
+        });
+        if large {
+            ids.chain(ends).for_each(|number| out.extend_from_slice(&number.to_le_bytes()));
+        } else {
+            out.extend(ids.map(|id| id as u8));
+            ends.for_each(|end| out.extend_from_slice(&(end as u16).to_le_bytes()));
+        }
+        for (_, value) in &present {
+            out.extend_from_slice(bytes_of(*value));
+        }
+    }
+}
+
+#[inline]
+fn stored_id(column_id: i64) -> u32 {
+    u32::try_from(column_id).expect("column ids are small positive numbers")
 }
 
 fn push_int(value: i64, out: &mut Vec<u8>) {
@@ -229,8 +306,10 @@ impl<'a> RowView<'a> {
             let ids = ids.as_chunks::<4>().0;
             ids.binary_search_by_key(&id, |bytes| u32::from_le_bytes(*bytes)).ok()
         } else {
-            // Rows are short, so a linear scan is faster than a binary search.
-            ids.iter().position(|x| u32::from(*x) == id)
+            // The ids ascend from at least zero, and usually have few gaps, so the search goes back from the
+            // last position that the id can have.
+            let candidates = &ids[..ids.len().min(id as usize + 1)];
+            candidates.iter().rposition(|x| u32::from(*x) <= id).filter(|at| u32::from(ids[*at]) == id)
         }
     }
 
@@ -253,6 +332,7 @@ impl<'a> RowView<'a> {
     /// # Errors
     ///
     /// Returns `Corrupt` if the column id or the value offsets are invalid.
+    #[inline]
     pub fn cell(&self, column_id: i64) -> Result<Cell<'a>> {
         let id = u32::try_from(column_id).map_err(|_| corrupt("column id"))?;
         if let Some(index) = self.find(self.present, id) {

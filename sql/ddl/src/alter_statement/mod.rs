@@ -154,7 +154,7 @@ async fn run(
         ctx.vector_indexes.cluster(&altered, &ctx.client, &ctx.cancel).await;
     }
     let copied = ctx.effects.affected_rows();
-    ctx.effects.set_info(format!("Records: {copied}  Duplicates: 0  Warnings: 0"));
+    ctx.effects.set_info(&[("Records", copied), ("Duplicates", 0), ("Warnings", 0)]);
     Ok(())
 }
 

@@ -14,8 +14,10 @@ use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_client::TxnMode;
 use rutile_error::{Error, Result, Warning};
+use rutile_executor::context::SessionContext;
 use rutile_executor::context::{Effects, ExecutionSettings, StatementContext, StatementTxn};
 use rutile_expr::EvalContext;
+use rutile_expr::EvalSession;
 use rutile_planner::context::{Environment, PlanSettings, VariableScope};
 use rutile_schema::model::job::JobSettings;
 use rutile_schema::model::{TableChange, TableId, TableInfo, TableKey};
@@ -53,7 +55,14 @@ impl JobHost {
         };
         let memory = Arc::new(self.memory.sibling(settings.memory_quota_bytes));
         let schema = self.catalog.snapshot();
+        let eval_session = EvalSession {
+            killed: progress.killed(),
+            stage: Arc::clone(progress.stage()),
+            short_uuids: Some(Arc::new(TimestampUuids::new(self.catalog.client().clone()))),
+            ..EvalSession::default()
+        };
         let eval = EvalContext {
+            session: Arc::new(eval_session),
             sql_mode: plan.sql_mode,
             time_zone: plan.time_zone.clone(),
             system_zone,
@@ -63,30 +72,19 @@ impl JobHost {
             default_week_format: plan.default_week_format,
             time_names: plan.time_names,
             spatial_systems: schema.spatial_systems().clone(),
-            killed: progress.killed(),
-            stage: Arc::clone(progress.stage()),
             memory: Arc::clone(&memory),
-            short_uuids: Some(Arc::new(TimestampUuids::new(self.catalog.client().clone()))),
             ..EvalContext::default()
         };
         let client = self.catalog.client().clone();
-        StatementContext {
+        let session = SessionContext {
             connection_id: 0,
-            schema,
-            lease: self.catalog.membership().lease(),
-            database: None,
-            text: bytes::Bytes::new(),
-            parse_options: rutile_parser::ParseOptions::default(),
-            eval: Arc::new(eval),
-            txn: StatementTxn::autocommit(client.clone(), TxnMode::Optimistic, false),
-            temporary: TemporaryTables::new(&client, MemoryBudget::new(0)).1,
-            client,
+            client: client.clone(),
             catalog: Some(Arc::clone(&self.catalog)),
-            locks: None,
+            database: None,
+            temporary: TemporaryTables::new(&client, MemoryBudget::new(0)).1,
             statistics: Arc::clone(&self.statistics),
             vector_indexes: Arc::clone(&self.vector_indexes),
             environment: Arc::new(NoSession),
-            memory,
             settings: ExecutionSettings {
                 plan: Arc::new(plan),
                 table_wait_timeout_ms: settings.wait_ms,
@@ -94,6 +92,18 @@ impl JobHost {
                 memory_quota_bytes: settings.memory_quota_bytes,
                 ..ExecutionSettings::default()
             },
+        };
+        StatementContext {
+            session: Arc::new(session),
+            inserted_rows: Mutex::default(),
+            schema,
+            lease: self.catalog.membership().lease(),
+            text: bytes::Bytes::new(),
+            parse_options: rutile_parser::ParseOptions::default(),
+            eval: Arc::new(eval),
+            txn: StatementTxn::autocommit(client.clone(), TxnMode::Optimistic, false),
+            locks: None,
+            memory,
             effects: Effects::default(),
             cancel: progress.token(),
             local_files: None,

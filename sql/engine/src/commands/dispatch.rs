@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use rutile_base::future::boxed;
 use rutile_ddl::mysql_tables;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -200,18 +201,18 @@ async fn authorize_and_run(
             Box::pin(maintenance::checksums(caller, tables, &ctx)).await
         }
         S::Undo(statement) => Box::pin(undo::execute(caller, statement, &request)).await,
-        S::Call(call) => Box::pin(call::call(caller, call, &request)).await,
+        S::Call(call) => boxed(|| call::call(caller, call, &request)).await,
         S::Show(_) | S::Describe { .. } | S::Help(_) => Box::pin(show(caller, statement, &request)).await,
         S::CreateTable(create) if create.select.is_some() => {
             Box::pin(create_select::create_table_select(caller, create, request)).await
         }
         _ => {
-            let (mut ctx, _fence) = Box::pin(table_locks::lock_for(caller, statement, &request)).await?;
+            let (mut ctx, _fence) = boxed(|| table_locks::lock_for(caller, statement, &request)).await?;
             maintenance::prepare_check(statement, &mut ctx);
             if let Some(objects) = &mut caller.objects {
                 objects.handlers.flush_exclusively_locked(caller.frame.name_case(), &caller.frame.locks);
             }
-            Box::pin(run_command(caller, statement, class, &ctx)).await
+            boxed(|| run_command(caller, statement, class, &ctx)).await
         }
     }
 }

@@ -17,6 +17,7 @@ use rutile_types::Datum;
 
 use super::SummaryCache;
 use super::dependencies::{BindingDependency, Conditions, Dependencies};
+use super::prepared_locks::PreparedLocks;
 use crate::variables::SessionSettings;
 
 /// A plan and the executions that it applies to.
@@ -24,6 +25,7 @@ pub struct CachedPlan {
     pub plan: Arc<Plan>,
     /// The summary of the executions of a text statement.
     pub summary: SummaryCache,
+    pub locks: Arc<PreparedLocks>,
     /// Estimated memory.
     pub(super) bytes: usize,
     substitution: Substitution,
@@ -100,6 +102,7 @@ impl CachedPlan {
         let rules = reusable_rules(&plan, &dependencies, ctx);
         Some(CachedPlan {
             summary: SummaryCache::default(),
+            locks: Arc::default(),
             bytes: 0,
             substitution,
             pinned,
@@ -131,7 +134,8 @@ impl CachedPlan {
             && self.dependencies.hold(&self.plan, conditions)
     }
 
-    /// Returns the plan to execute and adds the values of its slots to the context's parameters. Returns
+    /// Returns the plan to execute and adds the values of its slots to the context's parameters. The plan of
+    /// an `INSERT … VALUES` has only a template, and its rows go into `inserted_rows` of the context. Returns
     /// `None` and leaves the context unchanged if the plan does not apply.
     pub(super) fn instantiate(
         &self,
@@ -147,10 +151,12 @@ impl CachedPlan {
         let warnings = ctx.eval.warnings.count();
         let bind_ctx = ctx.bind_context(&self.plan.params);
         let values = self.substitution.values(text, bind_ctx);
-        let bound =
-            values.and_then(|values| Some((values, self.substitution.apply(&self.plan, text, bind_ctx)?)));
+        let bound = values.and_then(|values| {
+            let plan = self.substitution.with_titles(&self.plan, text)?;
+            Some((values, plan, self.substitution.inserted_rows(&self.plan, text, bind_ctx)?))
+        });
         let has_warnings = ctx.eval.warnings.truncate(warnings);
-        let (values, plan) = bound.filter(|_| !has_warnings)?;
+        let (values, plan, inserted_rows) = bound.filter(|_| !has_warnings)?;
         if params == 0 {
             *ctx.params_mut() = values;
         } else {
@@ -160,6 +166,7 @@ impl CachedPlan {
             ctx.params_mut().truncate(params);
             return None;
         }
+        *ctx.inserted_rows.get_mut() = inserted_rows;
         if let Some(rules) = &self.rules {
             ctx.rules = Arc::clone(rules).into();
         }
@@ -236,7 +243,8 @@ pub(super) fn reusable_rules(
 /// analysis is missing, the plan is kept: the runner loads the analysis and asks again.
 pub(super) fn estimates_hold(plan: &Plan, ctx: &StatementContext) -> bool {
     plan.estimates.iter().all(|estimate| {
-        estimate.holds(&ctx.table_statistics(&estimate.table), &ctx.eval) || ctx.lacks_statistics()
+        let stats = ctx.table_statistics(&estimate.table);
+        ctx.lacks_statistics() || estimate.holds(&stats, &ctx.eval)
     })
 }
 

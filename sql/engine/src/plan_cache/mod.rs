@@ -17,6 +17,7 @@
 pub mod baseline;
 pub mod cached_plan;
 pub mod dependencies;
+pub mod prepared_locks;
 pub mod program;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
@@ -39,6 +40,7 @@ use rutile_types::Datum;
 
 use self::cached_plan::CachedPlan;
 use self::dependencies::Conditions;
+use self::prepared_locks::PreparedLocks;
 use crate::variables::SessionSettings;
 
 /// Maximum estimated memory of the cache.
@@ -342,8 +344,10 @@ impl PlanCache {
         let (mut added, added_bytes) =
             memory::measure(|| CachedPlan::build(&plan, shape, entry.params, &older, settings, ctx));
         if let Some(added) = &mut added {
-            added.bytes =
-                size_of::<CachedPlan>() + added_bytes + if added.holds(&plan) { plan_bytes } else { 0 };
+            added.bytes = size_of::<CachedPlan>()
+                + added_bytes
+                + prepared_bytes(&plan)
+                + if added.holds(&plan) { plan_bytes } else { 0 };
         }
         ctx.eval.warnings.truncate(warnings);
         let added =
@@ -369,6 +373,11 @@ impl PlanCache {
         self.entries.insert(shape.key.clone(), (Arc::clone(entry), entry.bytes + bytes));
         Ok((Some(added), generic))
     }
+}
+
+/// Estimates the memory of the state that is added to a cached plan when it first runs.
+fn prepared_bytes(plan: &Plan) -> usize {
+    PreparedLocks::budget_bytes(plan) + plan.schema().definition_bytes()
 }
 
 /// Returns a multiple-row INSERT reduced to its first row.

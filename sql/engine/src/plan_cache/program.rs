@@ -16,6 +16,8 @@ use rutile_planner::plan::{Plan, TableUse};
 
 use super::cached_plan::{estimates_hold, is_reusable, reusable_rules};
 use super::dependencies::{BindingDependency, Conditions, Dependencies};
+use super::prepared_bytes;
+use super::prepared_locks::PreparedLocks;
 use crate::variables::SessionSettings;
 
 /// Maximum number of plans of one statement. Values with different row estimates need different plans.
@@ -47,6 +49,7 @@ pub struct FragmentPlans {
 
 struct Entry {
     plan: Arc<Plan>,
+    locks: Arc<PreparedLocks>,
     rules: Option<TableRules>,
     dependencies: Dependencies,
     /// The limit on implicit locks, which depends on the statement that has invoked the program.
@@ -59,13 +62,14 @@ impl FragmentPlans {
         FragmentPlans { entries: Mutex::default(), memory: Arc::clone(memory) }
     }
 
-    /// Returns a stored plan that applies to the execution in `ctx`, and otherwise the result of `build`.
+    /// Returns a stored plan that applies to the execution in `ctx`, with its locks, and otherwise the result of
+    /// `build`.
     pub(crate) fn get_or_build(
         &self,
         settings: &Arc<SessionSettings>,
         ctx: &mut StatementContext,
         build: impl FnOnce(&StatementContext) -> Result<Plan>,
-    ) -> Result<Arc<Plan>> {
+    ) -> Result<(Arc<Plan>, Option<Arc<PreparedLocks>>)> {
         let implicit_lock_max = ctx.txn.implicit_lock_max();
         let applies = |entry: &&Entry| {
             entry.implicit_lock_max == implicit_lock_max
@@ -77,7 +81,7 @@ impl FragmentPlans {
             if let Some(rules) = &entry.rules {
                 ctx.rules = Arc::clone(rules).into();
             }
-            return Ok(Arc::clone(&entry.plan));
+            return Ok((Arc::clone(&entry.plan), Some(Arc::clone(&entry.locks))));
         }
         let generation = ctx.statistics.generation();
         let warnings = ctx.eval.warnings.count();
@@ -97,15 +101,24 @@ impl FragmentPlans {
             ctx.eval.warnings.truncate(warnings);
             let mut entries = self.entries.lock();
             entries.truncate(PLANS_MAX - 1);
-            if let Some(reservation) = reserve_cached(&self.memory, plan_bytes + rules_bytes) {
+            if let Some(reservation) =
+                reserve_cached(&self.memory, plan_bytes + rules_bytes + prepared_bytes(&plan))
+            {
                 let plan = Arc::clone(&plan);
                 entries.insert(
                     0,
-                    Entry { plan, rules, dependencies, implicit_lock_max, _reservation: reservation },
+                    Entry {
+                        plan,
+                        locks: Arc::default(),
+                        rules,
+                        dependencies,
+                        implicit_lock_max,
+                        _reservation: reservation,
+                    },
                 );
             }
         }
-        Ok(plan)
+        Ok((plan, None))
     }
 }
 

@@ -137,8 +137,9 @@ impl Runner<'_> {
         if let Some(eval) = Arc::get_mut(&mut ctx.eval) {
             // The run has no effects that the session can see.
             eval.warnings = Arc::default();
-            eval.killed = Arc::default();
-            eval.stage = Arc::default();
+            let session = Arc::make_mut(&mut eval.session);
+            session.killed = Arc::default();
+            session.stage = Arc::default();
         }
         let txn_schema = self.frame.instance().catalog.begin_transaction(self.frame.state.connection.id);
         txn_schema.touch(plan.tables().map(|table| (table, false)));

@@ -10,9 +10,11 @@ use rutile_catalog::temporary::TemporaryTables;
 use rutile_client::{Client, Savepoint};
 use rutile_cluster::metadata_lock::LockOwner;
 use rutile_error::Result;
+use rutile_executor::context::SessionContext;
 use rutile_executor::context::{
     Effects, ExecutionSettings, PastReads, Programs, StatementContext, StatementTxn,
 };
+use rutile_expr::EvalSession;
 use rutile_expr::context::{ConnectionInfo, NamedLocks, UserVars, Warnings};
 use rutile_expr::{EvalContext, OnBadValue};
 use rutile_monitor::statements::Summary;
@@ -28,6 +30,7 @@ use super::locks::Blocker;
 use super::state::SessionState;
 use super::{Identity, StatementRequest, TimeLimit};
 use crate::instance::{Instance, VERSION, now_micros};
+use crate::plan_cache::prepared_locks::PreparedLocks;
 use crate::transaction::TransactionState;
 use crate::variables::{SessionSettings, SessionVariables};
 
@@ -82,6 +85,34 @@ pub struct Frame {
     pub invocation: Option<Invocation>,
     /// The values that the running statement assigns to variables of its program, by slot.
     pub assigned_variables: Vec<(usize, Datum, FieldType)>,
+    pub shared_contexts: SharedContexts,
+}
+
+/// The parts of the contexts that the statements of a frame share. They are derived from the frame when its
+/// next statement finds them missing or outdated.
+#[derive(Default)]
+pub struct SharedContexts(Mutex<Option<DerivedContexts>>);
+
+#[derive(Clone)]
+struct DerivedContexts {
+    /// The inputs that can be replaced in a frame, and that the contexts do not hold themselves.
+    settings: Arc<SessionSettings>,
+    identity: Arc<Identity>,
+    statement: Arc<SessionContext>,
+    eval: Arc<EvalSession>,
+}
+
+impl DerivedContexts {
+    /// Returns whether deriving the contexts from `frame` again would give the same result.
+    fn are_current(&self, frame: &Frame, settings: &Arc<SessionSettings>) -> bool {
+        Arc::ptr_eq(&self.settings, settings)
+            && Arc::ptr_eq(&self.identity, &frame.identity)
+            && Arc::ptr_eq(&self.eval.connection, &frame.info)
+            && Arc::ptr_eq(&self.eval.user_vars, &frame.user_vars)
+            && Arc::ptr_eq(&self.statement.temporary, &frame.temporary)
+            && self.statement.database == frame.database
+            && self.statement.settings.found_rows == frame.client_found_rows
+    }
 }
 
 /// The provider of [`Programs`], which the runner cannot implement because programs also run commands.
@@ -116,6 +147,8 @@ pub struct StatementState {
     pub summary: Option<Arc<Summary>>,
     /// The statement runs even if the server's catalog is not current.
     pub(crate) accepts_outdated_catalog: bool,
+    /// The metadata locks of the current attempt's plan, if that is a cached one.
+    pub(super) prepared_locks: Option<Arc<PreparedLocks>>,
     /// The point in the open transaction to which a failure rolls back.
     pub(super) savepoint: Option<Savepoint>,
     pub(super) time_limit: Option<TimeLimit>,
@@ -169,6 +202,7 @@ impl Frame {
             call_stack: self.call_stack.clone(),
             invocation: self.invocation.clone(),
             assigned_variables: Vec::new(),
+            shared_contexts: SharedContexts(Mutex::new(self.shared_contexts.0.lock().clone())),
             ..*self
         }
     }
@@ -289,7 +323,9 @@ impl Frame {
         ));
         let lease = self.instance().catalog.membership().lease();
         let schema = self.schema(session_txn);
-        let eval = EvalContext {
+        let (session, eval_session) = self.session_contexts(&settings);
+        let eval = Arc::new(EvalContext {
+            session: eval_session,
             sql_mode: settings.sql_mode,
             time_zone: settings.time_zone.clone(),
             system_zone: settings.system_zone.clone(),
@@ -300,60 +336,41 @@ impl Frame {
             params: request.params.clone(),
             on_bad_value: if strict { OnBadValue::Fail } else { OnBadValue::Warn },
             warnings: Arc::clone(&self.warnings),
-            user_vars: Arc::clone(&self.user_vars),
-            connection: Arc::clone(&self.info),
             connection_collation: settings.connection_collation,
             utf8mb4_collation: settings.utf8mb4_collation,
             client_charset: settings.client_charset,
-            last_insert_id: Arc::clone(&self.state.last_insert_id),
-            last_insert_id_assigned: Arc::default(),
             found_rows: self.found_rows,
             row_count: self.row_count,
             div_precision_increment: settings.div_precision_increment,
             group_concat_max_len: settings.group_concat_max_len,
-            max_points_in_geometry: settings.max_points_in_geometry,
             max_allowed_packet: settings.max_allowed_packet,
             default_week_format: settings.default_week_format,
             time_names: settings.plan.time_names,
-            explicit_defaults_for_timestamp: settings.explicit_defaults_for_timestamp,
-            cipher_mode: settings.cipher_mode,
             spatial_systems: schema.spatial_systems().clone(),
-            killed: Arc::clone(&self.state.connection.killed),
-            stage: Arc::clone(&self.state.connection.stage),
             memory: Arc::clone(&memory),
             state: Arc::default(),
-            named_locks: Some(Arc::clone(&self.named_locks)),
-            short_uuids: Some(Arc::clone(&self.state.short_uuids) as _),
-            server: Some(Arc::clone(&self.identity) as _),
             query_attributes: Arc::clone(&request.attributes),
-        };
+        });
         // The executor checks for row locks. The statement that invokes a stored function may hold any.
         let may_hold_locks = self.invocation.is_some()
             || session_txn.has_locked_tables()
             || session_txn.backup_lock.is_some()
             || self.state.connection.leased_locks.generation().is_some();
         StatementContext {
-            connection_id: self.state.connection.id,
-            client: self.client.clone(),
-            catalog: Some(Arc::clone(&self.instance().catalog)),
-            temporary: Arc::clone(&self.temporary),
+            session,
+            inserted_rows: Mutex::default(),
             locks: None,
             lease,
             schema,
-            database: self.database.clone(),
             text: request.text.clone(),
             parse_options: request.parse_options.unwrap_or(settings.parse),
-            eval: Arc::new(eval),
+            eval,
             txn,
-            environment: Arc::clone(&self.identity) as _,
             memory,
             memory_queue: (!may_hold_locks).then(|| self.instance().memory_queue_of(&self.state.connection)),
-            settings: self.executor_settings(&settings),
             effects: Effects::default(),
             cancel: self.cancel.clone(),
             local_files: request.local_files.clone(),
-            statistics: Arc::clone(&self.instance().statistics),
-            vector_indexes: Arc::clone(&self.instance().vector_indexes),
             past: PastReads::new(request.past_times.clone()),
             planning_statistics: Mutex::default(),
             definitions: OnceLock::new(),
@@ -361,6 +378,50 @@ impl Frame {
             stopwords: OnceLock::new(),
             variable_types: request.variable_types.clone(),
             programs: None,
+        }
+    }
+
+    /// Returns the shared parts of a statement's contexts.
+    fn session_contexts(&self, settings: &Arc<SessionSettings>) -> (Arc<SessionContext>, Arc<EvalSession>) {
+        let mut shared = self.shared_contexts.0.lock();
+        let derived = match &mut *shared {
+            Some(derived) if derived.are_current(self, settings) => derived,
+            outdated => outdated.insert(self.derive_contexts(settings)),
+        };
+        (Arc::clone(&derived.statement), Arc::clone(&derived.eval))
+    }
+
+    #[cold]
+    fn derive_contexts(&self, settings: &Arc<SessionSettings>) -> DerivedContexts {
+        let statement = SessionContext {
+            connection_id: self.state.connection.id,
+            client: self.client.clone(),
+            catalog: Some(Arc::clone(&self.instance().catalog)),
+            database: self.database.clone(),
+            temporary: Arc::clone(&self.temporary),
+            statistics: Arc::clone(&self.instance().statistics),
+            vector_indexes: Arc::clone(&self.instance().vector_indexes),
+            environment: Arc::clone(&self.identity) as _,
+            settings: self.executor_settings(settings),
+        };
+        let eval = EvalSession {
+            user_vars: Arc::clone(&self.user_vars),
+            connection: Arc::clone(&self.info),
+            last_insert_id: Arc::clone(&self.state.last_insert_id),
+            max_points_in_geometry: settings.max_points_in_geometry,
+            explicit_defaults_for_timestamp: settings.explicit_defaults_for_timestamp,
+            cipher_mode: settings.cipher_mode,
+            killed: Arc::clone(&self.state.connection.killed),
+            stage: Arc::clone(&self.state.connection.stage),
+            named_locks: Some(Arc::clone(&self.named_locks)),
+            short_uuids: Some(Arc::clone(&self.state.short_uuids) as _),
+            server: Some(Arc::clone(&self.identity) as _),
+        };
+        DerivedContexts {
+            settings: Arc::clone(settings),
+            identity: Arc::clone(&self.identity),
+            statement: Arc::new(statement),
+            eval: Arc::new(eval),
         }
     }
 

@@ -18,6 +18,7 @@ use rutile_schema::model::lock::{LockMode, LockRequest};
 use rutile_schema::model::{InfoSchema, TableAccess, TableChange, TableInfo};
 
 use super::{Frame, Runner, Source};
+use crate::plan_cache::prepared_locks::{PlanLocks, PreparedLocks};
 use crate::transaction::{OpenTransaction, TransactionState};
 
 /// The reason why a statement cannot run yet.
@@ -46,24 +47,22 @@ impl StatementLocks<'_> {
     pub fn try_lock(
         &self,
         plan: &Plan,
+        prepared: Option<&PreparedLocks>,
         schema: &InfoSchema,
         eval: Option<&EvalContext>,
     ) -> Result<Vec<(Arc<TableInfo>, bool)>, Blocker> {
-        // Finding the implied locks parses the programs and views that the plan reaches.
-        let find = || Ok(requests(plan, self.pinned, self.frame.settings().foreign_key_checks));
-        let found = match eval {
-            Some(eval) => eval.interruptible(find),
-            None => find(),
-        };
-        let (mut requests, named) = found.map_err(Blocker::Failed)?;
+        let locks = self.locks_of(plan, prepared, eval).map_err(Blocker::Failed)?;
+        let PlanLocks { requests, named } = &*locks;
+        let named = *named;
         if requests.is_empty() || self.txn.open.as_ref().is_some_and(OpenTransaction::is_historical) {
             return Ok(Vec::new());
         }
         if self.txn.global_read_lock.is_some() && requests.contains(&LockRequest::WRITE) {
             return Err(Blocker::Failed(Error::CantUpdateWithReadlock));
         }
-        if !self.try_acquire(&requests) {
+        if !self.try_acquire(requests) {
             // The named tables may have other relations after a wait.
+            let mut requests = requests.clone();
             if !requests[..named].iter().all(|request| self.set.owner().holds(request)) {
                 requests.truncate(named);
             }
@@ -89,6 +88,29 @@ impl StatementLocks<'_> {
             open.adopt_locks(self.set);
         }
         Ok(implied)
+    }
+
+    /// Returns the locks of a plan, which a cached plan may have `prepared`.
+    fn locks_of(
+        &self,
+        plan: &Plan,
+        prepared: Option<&PreparedLocks>,
+        eval: Option<&EvalContext>,
+    ) -> Result<Arc<PlanLocks>> {
+        if let Some(locks) = prepared.and_then(|prepared| prepared.get(self.pinned.version())) {
+            return Ok(locks);
+        }
+        // Finding the implied locks parses the programs and views that the plan reaches.
+        let find = || Ok::<_, Error>(requests(plan, self.pinned, self.frame.settings().foreign_key_checks));
+        let (requests, named) = match eval {
+            Some(eval) => eval.interruptible(find),
+            None => find(),
+        }?;
+        let locks = Arc::new(PlanLocks { requests, named });
+        if let Some(prepared) = prepared {
+            prepared.set(plan, self.pinned.version(), Arc::clone(&locks));
+        }
+        Ok(locks)
     }
 
     /// Returns the blocker of a statement that names a missing table. The table may be about to appear, so

@@ -48,6 +48,7 @@ use std::time::Duration;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_base::{Reservation, cpu};
 use rutile_client::Transaction;
 use rutile_types::array::datum_at;
@@ -244,14 +245,14 @@ impl Runner<'_> {
         reversal: &Reversal,
         request: &StatementRequest,
     ) -> Result<Arc<StatementContext>> {
-        match Box::pin(self.run_source(Source::Reversal(reversal), request)).await? {
+        match boxed(|| self.run_source(Source::Reversal(reversal), request)).await? {
             Outcome::Done(ctx) => Ok(ctx),
             Outcome::Rows(_) => Err(Error::internal("a reversal returned a result set")),
         }
     }
 
     async fn query(&mut self, source: Source<'_>, request: &StatementRequest) -> Result<ResultSet> {
-        match Box::pin(self.run_source(source, request)).await? {
+        match boxed(|| self.run_source(source, request)).await? {
             Outcome::Rows(result) => Ok(result),
             Outcome::Done(_) => Err(Error::internal("query returned no result set")),
         }
@@ -297,6 +298,10 @@ impl Runner<'_> {
 
     /// Reads a small result set and ends its statement.
     pub(crate) async fn finish_with_rows(&mut self, result: ResultSet) -> Result<Vec<Vec<Datum>>> {
+        if let ResultRows::Single(row) = result.rows {
+            self.finish(&result.context).await?;
+            return Ok(vec![row.into_values()]);
+        }
         let schema = Arc::clone(&result.schema);
         let (batches, _reservation) = self.collect(result).await?;
         let mut rows = Vec::new();
@@ -337,7 +342,8 @@ impl Runner<'_> {
         let locked = match plan {
             Ok(plan) => {
                 authorize::authorize(&plan, self.frame, self.txn)?;
-                locks.try_lock(&plan, &ctx.schema, Some(&ctx.eval)).map(|related| (plan, related))
+                let prepared = self.frame.statement.prepared_locks.as_deref();
+                locks.try_lock(&plan, prepared, &ctx.schema, Some(&ctx.eval)).map(|related| (plan, related))
             }
             Err(error) => Err(locks.blocker_of(&error, source, ctx).ok_or(error)?),
         };
@@ -412,14 +418,14 @@ impl Runner<'_> {
             };
             let Some(into) = into else {
                 let is_locking_read = plan.properties.locks_rows && !plan.properties.writes;
-                if is_locking_read && self.txn.open.is_none() && matches!(rows, ResultRows::Batches(_)) {
+                if is_locking_read && self.txn.open.is_none() && !matches!(rows, ResultRows::Stream(_)) {
                     // The commit validates the locks, and the statement can run again as long as no row was
                     // sent. The caller's `finish` or `abort` finds the transaction ended.
                     Box::pin(self.finish(ctx)).await?;
                 }
                 return Ok(Outcome::Rows(ResultSet { schema, rows, context: Arc::clone(ctx) }));
             };
-            Box::pin(select_into::store(into, &schema, rows, ctx, self.frame)).await?;
+            boxed(|| select_into::store(into, &schema, rows, ctx, self.frame)).await?;
         }
         self.finish(ctx).await?;
         Ok(Outcome::Done(Arc::clone(ctx)))

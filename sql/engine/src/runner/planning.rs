@@ -12,6 +12,7 @@ use rutile_expr::expr::eval::infer_type;
 use rutile_parser::ast::{ExplainTarget, Statement};
 use rutile_parser::{ParseOptions, parse_first, parse_one};
 use rutile_planner::binder;
+use rutile_planner::plan::InsertSource;
 use rutile_planner::plan::explain::describe;
 use rutile_planner::plan::explain_format::tidb_json;
 use rutile_planner::plan::{Plan, PlanBody};
@@ -81,6 +82,8 @@ impl Runner<'_> {
         request: &StatementRequest,
         ctx: &mut StatementContext,
     ) -> Result<Arc<Plan>> {
+        self.frame.statement.prepared_locks = None;
+        *ctx.inserted_rows.get_mut() = None;
         let (plan, bytes) = measure(|| self.find_or_build_plan(source, request, ctx));
         let plan = plan?;
         keep_charged(bytes, ctx)?;
@@ -103,10 +106,12 @@ impl Runner<'_> {
             }
         };
         if let Some(cached) = &request.program_plan {
-            return cached.get_or_build(&self.frame.settings(), ctx, |ctx| {
+            let (plan, locks) = cached.get_or_build(&self.frame.settings(), ctx, |ctx| {
                 self.expose_memory(ctx);
                 plan(statement, request.params.len(), ctx)
-            });
+            })?;
+            self.frame.statement.prepared_locks = locks;
+            return Ok(plan);
         }
         let Some(cached) = &request.cached else {
             self.expose_memory(ctx);
@@ -153,6 +158,7 @@ impl Runner<'_> {
                 })?
             }
         };
+        self.frame.statement.prepared_locks = found.as_ref().map(|found| Arc::clone(&found.locks));
         if let Some(found) = found.filter(|_| is_text && self.frame.statement.summary.is_none()) {
             self.frame.statement.summary = Some(found.summary.get(|| self.frame.summary(&request.text)));
         }
@@ -175,9 +181,15 @@ impl Runner<'_> {
         let params = ctx.eval.params.len();
         let found = cached.find(&settings, ctx);
         ctx.text = whole_text;
+        let mut found = found.map(|(_, plan)| Arc::unwrap_or_clone(plan));
+        if let Some(rows) = ctx.inserted_rows.get_mut().take()
+            && let Some(Plan { body: PlanBody::Insert(insert), .. }) = &mut found
+        {
+            insert.source = InsertSource::Values(rows);
+        }
         match found {
-            Some((_, plan)) if !is_same_plan(&plan, target, &|_, _| true) => {
-                *target = Plan::clone(&plan);
+            Some(plan) if !is_same_plan(&plan, target, &|_, _| true) => {
+                *target = plan;
                 ctx.eval.note(&Error::ExplainsCachedPlan);
             }
             _ => ctx.params_mut().truncate(params),

@@ -68,7 +68,9 @@ pub fn try_read(
     let (found, read, values) = cached.entry.find_point_read(&conditions, text, params)?;
     authorize(&found.plan, frame, txn).ok()?;
     let set = frame.locks.new_set();
-    StatementLocks { set: &set, frame, txn, pinned: &schema }.try_lock(&found.plan, &schema, None).ok()?;
+    StatementLocks { set: &set, frame, txn, pinned: &schema }
+        .try_lock(&found.plan, Some(&found.locks), &schema, None)
+        .ok()?;
     if let Some(open) = &txn.open {
         open.touch(found.plan.tables().map(|table| (table, false)));
     }

@@ -6,6 +6,7 @@ use rutile_executor::context::{ResultRows, StatementContext};
 use rutile_executor::into_file;
 use rutile_parser::ast::IntoClause;
 use rutile_planner::plan::SchemaRef;
+use rutile_types::Datum;
 
 use super::Frame;
 
@@ -33,20 +34,35 @@ pub(super) async fn store(
     if names.len() != schema.len() {
         return Err(Error::WrongNumberOfColumns);
     }
-    let (batches, _reservation) = rows.collect(&ctx.memory).await?;
-    let count: usize = batches.iter().map(RecordBatch::num_rows).sum();
+    let (first, count) = first_row(rows, schema, ctx).await?;
     ctx.effects.set_found_rows(ctx.effects.found_rows().unwrap_or(count as u64));
-    let Some(first) = batches.iter().find(|batch| batch.num_rows() > 0) else {
+    let Some(first) = first else {
         ctx.eval.warn(&Error::SpFetchNoData);
         return Ok(());
     };
-    for ((name, column), array) in names.iter().zip(&schema.columns).zip(first.columns()) {
-        let datum = rutile_types::array::datum_at(array, &column.ty, 0);
-        frame.assign(name, datum, column.ty.clone())?;
+    for ((name, column), value) in names.iter().zip(&schema.columns).zip(first) {
+        frame.assign(name, value, column.ty.clone())?;
     }
     if count > 1 {
         return Err(Error::TooManyRows);
     }
     ctx.effects.add_affected(count as u64);
     Ok(())
+}
+
+/// Returns the first row of a result, and the number of its rows.
+async fn first_row(
+    rows: ResultRows,
+    schema: &SchemaRef,
+    ctx: &StatementContext,
+) -> Result<(Option<Vec<Datum>>, usize)> {
+    if let ResultRows::Single(row) = rows {
+        return Ok((Some(row.into_values()), 1));
+    }
+    let (batches, _reservation) = rows.collect(&ctx.memory).await?;
+    let first = batches.iter().find(|batch| batch.num_rows() > 0).map(|batch| {
+        let columns = batch.columns().iter().zip(&schema.columns);
+        columns.map(|(array, column)| rutile_types::array::datum_at(array, &column.ty, 0)).collect()
+    });
+    Ok((first, batches.iter().map(RecordBatch::num_rows).sum()))
 }

@@ -25,6 +25,7 @@ use futures::future::BoxFuture;
 use mysql_common::constants::StatusFlags;
 use parking_lot::{Mutex, RwLock};
 use rutile_auth::{AccountName, Grants};
+use rutile_base::future::boxed;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_catalog::short_uuid::TimestampUuids;
 use rutile_catalog::temporary::TemporaryTables;
@@ -189,6 +190,7 @@ impl Session {
             has_switched_account: false,
             invocation: None,
             assigned_variables: Vec::new(),
+            shared_contexts: Default::default(),
         };
         frame.set_identity(identity);
         connection.activity.lock().user_vars = Arc::downgrade(&frame.user_vars);
@@ -405,7 +407,7 @@ impl Session {
         statement: Arc<Statement>,
         request: StatementRequest,
     ) -> BoxFuture<'_, Result<QueryResult>> {
-        Box::pin(async move {
+        boxed(|| async move {
             self.follow_system_zone();
             let command = if request.prepared.is_some() { "Execute" } else { "Query" };
             let options = request.parse_options.unwrap_or_else(|| self.settings().parse);
@@ -562,7 +564,7 @@ impl Session {
         rows: u64,
         result: Result<()>,
     ) -> BoxFuture<'_, Result<OkInfo>> {
-        Box::pin(async move {
+        boxed(|| async move {
             let result = match result {
                 Ok(()) => self.caller().runner().finish(&context).await,
                 Err(error) => {
@@ -610,7 +612,7 @@ impl Session {
     ///
     /// Fails if the open transaction cannot be rolled back.
     pub fn reset(&mut self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
+        boxed(|| async move {
             self.txn.xa = None;
             self.permit = None;
             self.txn.rollback().await?;
@@ -633,6 +635,7 @@ impl Session {
             self.frame.state.bindings_reservation.lock().force_resize(0);
             *self.frame.state.optimizer_trace.lock() = None;
             self.frame.user_vars = Arc::new(UserVars::new(&self.frame.state.memory));
+            self.frame.shared_contexts = Default::default();
             self.connection.activity.lock().user_vars = Arc::downgrade(&self.frame.user_vars);
             self.frame.state.last_insert_id.store(0, Ordering::Relaxed);
             self.txn.next = (None, None);

@@ -95,8 +95,13 @@ impl Effects {
         self.insert_id.load(Ordering::Relaxed)
     }
 
-    /// Sets the info string of the OK packet, such as `Records: 3  Duplicates: 0  Warnings: 0`.
-    pub fn set_info(&self, info: String) {
+    /// Sets the info string of the OK packet to named counts, such as `Records: 3  Duplicates: 0  Warnings: 0`.
+    pub fn set_info(&self, counts: &[(&str, u64)]) {
+        let mut info = String::with_capacity(64);
+        for (name, count) in counts {
+            let separator = if info.is_empty() { "" } else { "  " };
+            info.extend([separator, name, ": ", itoa::Buffer::new().format(*count)]);
+        }
         *self.info.lock() = info;
     }
 

@@ -15,6 +15,7 @@ mod sessions;
 mod txn;
 
 use std::borrow::Cow;
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use arrow::record_batch::RecordBatch;
@@ -25,6 +26,9 @@ use parking_lot::Mutex;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::Client;
 use rutile_expr::{EvalContext, Expr};
+use rutile_planner::plan::InsertValue;
+use rutile_planner::plan::OutputColumn;
+use rutile_types::array;
 use rutile_types::field_type::LENGTH_UNSPECIFIED;
 use rutile_types::{Collation, Datum, FieldType, MysqlType};
 use tokio_util::sync::CancellationToken;
@@ -58,18 +62,12 @@ use rutile_vector::VectorIndexes;
 
 /// The state of one statement execution.
 pub struct StatementContext {
-    /// `CONNECTION_ID()`
-    pub connection_id: u64,
-    /// Client for the key-value cluster.
-    pub client: Client,
-    /// The server-wide catalog, needed for schema changes. `None` when planning without a server.
-    pub catalog: Option<Arc<Catalog>>,
+    /// The state that the statements of a session share. The context dereferences to it.
+    pub session: Arc<SessionContext>,
     /// Schema snapshot in which all names of the statement are resolved.
     pub schema: Arc<InfoSchema>,
     /// This server's schema lease just before the snapshot was taken.
     pub lease: SchemaLease,
-    /// The current database as spelled in USE, if one is selected.
-    pub database: Option<String>,
     /// Original SQL text of the statement.
     pub text: Bytes,
     /// The options with which `text` was parsed. The session's may have changed since.
@@ -80,26 +78,16 @@ pub struct StatementContext {
     pub txn: StatementTxn,
     /// The times and tables that the statement reads `AS OF TIMESTAMP`.
     pub past: PastReads,
-    /// The session's temporary tables. They are also visible in `schema`.
-    pub temporary: Arc<TemporaryTables>,
     /// The metadata locks that end with the statement.
     pub locks: Option<Arc<LockSet>>,
-    /// Optimizer statistics.
-    pub statistics: Arc<Statistics>,
     /// The statistics that this statement has in addition to the cache, or lacks.
     pub planning_statistics: Mutex<PlanningStatistics>,
-    /// This server's state of the vector indexes.
-    pub vector_indexes: Arc<VectorIndexes>,
-    /// Access to server state: variables, connections and accounts.
-    pub environment: Arc<dyn Environment>,
     /// Memory quota of the statement. Any allocation that grows with the data must be charged here first and
     /// its `Reservation` held while the allocation lives.
     pub memory: Arc<MemoryTracker>,
     /// The queue in which the statement waits for working memory. `None` if it must not wait, as when its
     /// session holds locks.
     pub memory_queue: Option<MemoryQueue>,
-    /// Session variables that affect execution.
-    pub settings: ExecutionSettings,
     /// Counters reported in the OK packet.
     pub effects: Effects,
     /// Cancelled by KILL, a timeout or a client disconnect. The statement must then stop with
@@ -107,6 +95,9 @@ pub struct StatementContext {
     pub cancel: CancellationToken,
     /// Channel used by LOAD DATA LOCAL to request a file from the client.
     pub local_files: Option<LocalFiles>,
+    /// The rows of `INSERT … VALUES`, if the plan is a cached one, which has only a template of them. The
+    /// executor takes them.
+    pub inserted_rows: Mutex<Option<Vec<Vec<InsertValue>>>>,
     /// The table definitions that an autocommit statement holds until it ends.
     pub definitions: OnceLock<TransactionSchema>,
     /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
@@ -118,6 +109,40 @@ pub struct StatementContext {
     pub variable_types: Option<Arc<[FieldType]>>,
     /// Runs the statement's stored functions and triggers, if it has any.
     pub programs: Option<Arc<dyn Programs>>,
+}
+
+/// The part of a [`StatementContext`] that stays the same from one statement of a session to the next. It is
+/// never changed, but replaced when a setting, the account or the database changes, so no statement can leave
+/// anything in it.
+#[derive(Clone)]
+pub struct SessionContext {
+    /// `CONNECTION_ID()`
+    pub connection_id: u64,
+    /// Client for the key-value cluster.
+    pub client: Client,
+    /// The server-wide catalog, needed for schema changes. `None` when planning without a server.
+    pub catalog: Option<Arc<Catalog>>,
+    /// The current database as spelled in USE, if one is selected.
+    pub database: Option<String>,
+    /// The session's temporary tables. They are also visible in `schema`.
+    pub temporary: Arc<TemporaryTables>,
+    /// Optimizer statistics.
+    pub statistics: Arc<Statistics>,
+    /// This server's state of the vector indexes.
+    pub vector_indexes: Arc<VectorIndexes>,
+    /// Access to server state: variables, connections and accounts.
+    pub environment: Arc<dyn Environment>,
+    /// Session variables that affect execution.
+    pub settings: ExecutionSettings,
+}
+
+impl Deref for StatementContext {
+    type Target = SessionContext;
+
+    #[inline]
+    fn deref(&self) -> &SessionContext {
+        &self.session
+    }
 }
 
 /// The state of one planning that concerns statistics.
@@ -321,13 +346,59 @@ pub struct ProcessInfo {
 
 /// The rows of a result set.
 pub enum ResultRows {
+    /// A single row, which has not passed through Arrow.
+    Single(SingleRow),
     /// Fully materialized rows.
     Batches(Vec<RecordBatch>),
     /// Rows streamed as they are computed.
     Stream(BoxStream<'static, Result<RecordBatch>>),
 }
 
+/// A result of one row. Each value has the [form](array::Scalar::of) that an array of its column would store.
+pub struct SingleRow {
+    schema: SchemaRef,
+    values: Vec<Datum>,
+}
+
+impl SingleRow {
+    /// Returns the values, one for each column.
+    pub fn into_values(self) -> Vec<Datum> {
+        self.values
+    }
+}
+
+/// Returns a batch of one row.
+pub(crate) fn batch_of_row(schema: &SchemaRef, row: &[Datum]) -> Result<RecordBatch> {
+    let mut arrays = Vec::with_capacity(row.len());
+    for (value, column) in row.iter().zip(&schema.columns) {
+        arrays.push(array::array_from_datums(&column.ty, [value])?);
+    }
+    array::from_arrays(&schema.arrow(), arrays, 1)
+}
+
 impl ResultRows {
+    /// Returns a result of at most one row.
+    pub(crate) fn of_row(schema: &SchemaRef, row: Option<Vec<Datum>>) -> Result<ResultRows> {
+        let Some(values) = row else { return Ok(ResultRows::Batches(Vec::new())) };
+        let has_form =
+            |(value, column): (&Datum, &OutputColumn)| array::Scalar::of(value, &column.ty).is_some();
+        if values.len() == schema.len() && values.iter().zip(&schema.columns).all(has_form) {
+            return Ok(ResultRows::Single(SingleRow { schema: Arc::clone(schema), values }));
+        }
+        Ok(ResultRows::Batches(vec![batch_of_row(schema, &values)?]))
+    }
+
+    /// Returns the rows as a stream of batches.
+    pub fn into_stream(self) -> BoxStream<'static, Result<RecordBatch>> {
+        match self {
+            ResultRows::Single(row) => {
+                futures::stream::iter([batch_of_row(&row.schema, &row.values)]).boxed()
+            }
+            ResultRows::Batches(batches) => futures::stream::iter(batches.into_iter().map(Ok)).boxed(),
+            ResultRows::Stream(stream) => stream,
+        }
+    }
+
     /// Materializes all rows. They are charged to the statement until the returned reservation is dropped.
     ///
     /// # Errors
@@ -335,13 +406,7 @@ impl ResultRows {
     /// Fails if the stream fails or the memory quota is exceeded.
     pub async fn collect(self, memory: &Arc<MemoryTracker>) -> Result<(Vec<RecordBatch>, Reservation)> {
         let mut reservation = memory.reserve();
-        let mut stream = match self {
-            ResultRows::Batches(batches) => {
-                reservation.grow(batches.iter().map(RecordBatch::get_array_memory_size).sum())?;
-                return Ok((batches, reservation));
-            }
-            ResultRows::Stream(stream) => stream,
-        };
+        let mut stream = self.into_stream();
         let mut batches = Vec::new();
         while let Some(batch) = stream.next().await {
             let batch = batch?;
@@ -358,13 +423,9 @@ impl ResultRows {
     /// Fails if the stream fails or there is no room for spill files.
     pub async fn buffer(self, memory: &Arc<MemoryTracker>) -> Result<RowBuffer> {
         let mut buffer = RowBuffer::new(memory);
-        match self {
-            ResultRows::Batches(batches) => batches.into_iter().try_for_each(|batch| buffer.push(batch))?,
-            ResultRows::Stream(mut stream) => {
-                while let Some(batch) = stream.next().await {
-                    buffer.push(batch?)?;
-                }
-            }
+        let mut stream = self.into_stream();
+        while let Some(batch) = stream.next().await {
+            buffer.push(batch?)?;
         }
         Ok(buffer)
     }

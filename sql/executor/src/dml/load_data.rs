@@ -72,10 +72,12 @@ pub(super) async fn load(
     let counts = &loader.inserter.counts;
     let skipped = counts.records - counts.inserted;
     let warnings = eval.warnings.count();
-    ctx.effects.set_info(format!(
-        "Records: {}  Deleted: {}  Skipped: {skipped}  Warnings: {warnings}",
-        counts.records, counts.deleted
-    ));
+    ctx.effects.set_info(&[
+        ("Records", counts.records),
+        ("Deleted", counts.deleted),
+        ("Skipped", skipped),
+        ("Warnings", warnings),
+    ]);
     Ok(())
 }
 

@@ -9,7 +9,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
+use bytes::Bytes;
 use futures::StreamExt;
+use rutile_base::future::boxed;
 use rutile_client::{LockWait, Savepoint};
 use rutile_error::{Error, Result};
 use rutile_expr::{Expr, Warnings, batch};
@@ -25,6 +27,7 @@ use crate::operator;
 use crate::operator::scan::locking::LockingReader;
 use crate::operator::scan::point_get;
 use crate::operator::{ExecContext, RowStream, limit};
+use crate::writer::CopiedCells;
 use crate::writer::is_row_error;
 
 /// Maximum number of rows in a chunk.
@@ -37,6 +40,9 @@ pub const CHUNK_BYTES: usize = 16 << 20;
 pub struct RowSource<'p> {
     input: Input<'p>,
     lock_wait_ms: u64,
+    /// See [`RowSource::skip_decoding`].
+    copied_columns: &'p [usize],
+    stored_row: Option<Bytes>,
 }
 
 enum Input<'p> {
@@ -58,7 +64,12 @@ impl<'p> RowSource<'p> {
         if let PhysicalNode::PointGet(get) = &reader.node
             && point_get::is_direct(get, ctx)
         {
-            return Ok(RowSource { input: Input::Point(Some((get, ctx))), lock_wait_ms });
+            return Ok(RowSource {
+                input: Input::Point(Some((get, ctx))),
+                lock_wait_ms,
+                copied_columns: &[],
+                stored_row: None,
+            });
         }
         // The rows of a page that is undone are evaluated again.
         let is_repeatable = !ctx.properties.assigns_variables && !ctx.properties.may_block;
@@ -71,7 +82,19 @@ impl<'p> RowSource<'p> {
             Some(pages) => Input::Pages(Box::new(pages)),
             None => Input::Chunks(Box::new(RowChunks::open(reader, reads_ahead, ctx)?)),
         };
-        Ok(RowSource { input, lock_wait_ms })
+        Ok(RowSource { input, lock_wait_ms, copied_columns: &[], stored_row: None })
+    }
+
+    /// Lets a point get return placeholders for the [copied columns](rutile_planner::plan::UpdatePlan) of an
+    /// UPDATE. The writer must then be given [`RowSource::copied_cells`].
+    pub fn skip_decoding(&mut self, copied_columns: &'p [usize]) {
+        self.copied_columns = copied_columns;
+    }
+
+    /// Returns the cells that the placeholders of the current chunk stand for, if it has any.
+    pub fn copied_cells(&self) -> Option<CopiedCells<'_>> {
+        let stored_row = self.stored_row.as_deref().filter(|_| !self.copied_columns.is_empty())?;
+        Some(CopiedCells { stored_row, offsets: self.copied_columns })
     }
 
     /// Returns the next chunk, which is empty at the end.
@@ -83,10 +106,13 @@ impl<'p> RowSource<'p> {
         match &mut self.input {
             Input::Point(point) => {
                 let Some((get, ctx)) = point.take() else { return Ok(Vec::new()) };
-                Ok(point_get::read(get, ctx, false).await?.into_iter().collect())
+                let Some(stored) = point_get::fetch(get, ctx, false).await? else { return Ok(Vec::new()) };
+                let row = point_get::output(get, &stored, self.copied_columns, &ctx.eval)?;
+                self.stored_row = Some(stored.value);
+                Ok(row.into_iter().collect())
             }
-            Input::Chunks(chunks) => Box::pin(chunks.next()).await,
-            Input::Pages(pages) => Box::pin(pages.next()).await,
+            Input::Chunks(chunks) => boxed(|| chunks.next()).await,
+            Input::Pages(pages) => boxed(|| pages.next()).await,
         }
     }
 
@@ -107,7 +133,7 @@ impl<'p> RowSource<'p> {
     pub async fn finish_chunk(&mut self, result: Result<()>) -> Result<bool> {
         match &mut self.input {
             Input::Point(_) | Input::Chunks(_) => result.map(|()| true),
-            Input::Pages(pages) => Box::pin(pages.finish_page(result)).await,
+            Input::Pages(pages) => boxed(|| pages.finish_page(result)).await,
         }
     }
 

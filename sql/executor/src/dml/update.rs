@@ -21,6 +21,7 @@ use crate::dml;
 use crate::dml::triggers;
 use crate::operator::ExecContext;
 use crate::operator::scan::point_get::{self, Guess};
+use crate::writer::CopiedCells;
 use crate::writer::TableWriter;
 use crate::writer::cascade::RowChange;
 
@@ -41,11 +42,16 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     }
     let mut candidates =
         Candidates::open(&plan.reader, &plan.targets, reads_all_first(plan, &plan.reader), ctx)?;
+    if may_copy_cells(plan, ctx) {
+        candidates.source.skip_decoding(&plan.copied_columns);
+    }
     let mut counts = Counts::default();
     while let Some(chunk) = candidates.next().await? {
         // Uniqueness checks can be deferred to commit only for a single row, as several rows may swap keys.
         let is_single_row = counts.read == 0 && chunk.len() == 1 && candidates.source.is_exhausted();
-        let options = WriteOptions { wait: candidates.source.lock_wait(), is_single_row };
+        let source = &candidates.source;
+        let options =
+            WriteOptions { wait: source.lock_wait(), is_single_row, copied_cells: source.copied_cells() };
         let mut after = counts;
         let result = match ctx.statement.programs {
             None => update_chunk(plan, ctx, &eval, chunk, options, &mut after).await,
@@ -64,10 +70,30 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     });
     ctx.statement.effects.set_insert_id(eval.assigned_insert_id().unwrap_or(0));
     let warnings = eval.warnings.count();
-    ctx.statement
-        .effects
-        .set_info(format!("Rows matched: {matched}  Changed: {changed_rows}  Warnings: {warnings}"));
+    ctx.statement.effects.set_info(&[
+        ("Rows matched", matched),
+        ("Changed", changed_rows),
+        ("Warnings", warnings),
+    ]);
     Ok(())
+}
+
+/// Returns whether nothing outside the plan looks at its copied columns: no stored program, no cascade that
+/// comes back to the row, and no foreign key of another table.
+fn may_copy_cells(plan: &UpdatePlan, ctx: &ExecContext) -> bool {
+    if plan.copied_columns.is_empty() || ctx.statement.programs.is_some() {
+        return false;
+    }
+    let table = &plan.targets[0].table;
+    let is_copied =
+        |name: &String| table.column(name).is_none_or(|(offset, _)| plan.copied_columns.contains(&offset));
+    let mut keys = ctx
+        .statement
+        .schema
+        .referrers(table.id)
+        .iter()
+        .map(|referrer| &referrer.table.foreign_keys[referrer.key]);
+    !dml::may_have_cascaded(1, table, ctx) && !keys.any(|key| key.parent_columns.iter().any(is_copied))
 }
 
 /// Returns whether an update of one table may change an index entry.
@@ -137,10 +163,11 @@ struct Counts {
 
 /// The way in which a chunk is written.
 #[derive(Clone, Copy)]
-struct WriteOptions {
+struct WriteOptions<'a> {
     wait: LockWait,
     /// Whether the statement updates no other row.
     is_single_row: bool,
+    copied_cells: Option<CopiedCells<'a>>,
 }
 
 /// Returns whether MySQL locks all rows before it changes any: if the statement has an order, or assigns a
@@ -171,7 +198,7 @@ async fn update_one_by_one(
     ctx: &ExecContext,
     eval: &EvalContext,
     chunk: Vec<Candidate>,
-    options: WriteOptions,
+    options: WriteOptions<'_>,
     counts: &mut Counts,
 ) -> Result<()> {
     for candidate in chunk {
@@ -187,7 +214,7 @@ async fn update_chunk(
     ctx: &ExecContext,
     eval: &EvalContext,
     chunk: Vec<Candidate>,
-    options: WriteOptions,
+    options: WriteOptions<'_>,
     counts: &mut Counts,
 ) -> Result<()> {
     let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
@@ -271,7 +298,7 @@ async fn apply_all(
     ctx: &ExecContext,
     eval: &EvalContext,
     changes: &mut [Vec<RowChange>],
-    options: WriteOptions,
+    options: WriteOptions<'_>,
 ) -> Result<u64> {
     ctx.statement.spill_writes().await?;
     let mut changed_rows = 0;
@@ -410,14 +437,15 @@ async fn apply(
     eval: &EvalContext,
     target_index: usize,
     mut changes: Vec<RowChange>,
-    options: WriteOptions,
+    options: WriteOptions<'_>,
 ) -> Result<u64> {
     if changes.is_empty() {
         return Ok(0);
     }
     let target = &plan.targets[target_index];
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
-    let mut writer = writer.with_partitions(target.partitions.as_deref());
+    let mut writer =
+        writer.with_partitions(target.partitions.as_deref()).with_copied_cells(options.copied_cells);
     writer.set_lock_wait(options.wait);
     writer.postpone_entry_locks();
     // Even a later alias of the table may have changed the row, in an earlier chunk.

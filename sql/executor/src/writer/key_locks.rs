@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use ahash::AHashMap;
 use bytes::Bytes;
+use rutile_base::future::boxed;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{AbsentKey, KeyLock, LockOptions, LockWait, LockedValue, Transaction, TxnMode};
 
@@ -213,7 +214,7 @@ impl<'a> KeyLocks<'a> {
         }
         match written.or(committed) {
             Some(value) => Ok(value),
-            None => Box::pin(self.request(key, mode)).await,
+            None => boxed(|| self.request(key, mode)).await,
         }
     }
 

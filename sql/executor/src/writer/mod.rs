@@ -76,6 +76,15 @@ pub struct TableWriter<'a> {
     /// Whether [`TableWriter::update`] predicts its locks, because its row is the only row of the chunk.
     predicts_locks: bool,
     directories: vector::Directories,
+    copied_cells: Option<CopiedCells<'a>>,
+}
+
+/// The cells that an update of one row copies from its stored form. The row's values have placeholders there.
+#[derive(Clone, Copy)]
+pub struct CopiedCells<'a> {
+    pub(crate) stored_row: &'a [u8],
+    /// The offsets of their columns, in ascending order.
+    pub(crate) offsets: &'a [usize],
 }
 
 /// A unique key violation: the index and the existing row.
@@ -115,6 +124,7 @@ impl<'a> TableWriter<'a> {
             postpones_entry_locks: false,
             predicts_locks: false,
             directories: Vec::new(),
+            copied_cells: None,
             may_check_at_commit: true,
             updated_id_max: 0,
         })
@@ -124,6 +134,12 @@ impl<'a> TableWriter<'a> {
     #[must_use]
     pub fn with_partitions(self, named_partitions: Option<&'a [usize]>) -> Self {
         TableWriter { named_partitions, ..self }
+    }
+
+    /// Makes the update of the writer's only row copy these cells. The row must keep its key.
+    #[must_use]
+    pub fn with_copied_cells(self, copied_cells: Option<CopiedCells<'a>>) -> Self {
+        TableWriter { copied_cells, ..self }
     }
 
     /// Makes every duplicate check lock exclusively, as in REPLACE and ON DUPLICATE KEY UPDATE.
@@ -664,6 +680,7 @@ impl<'a> TableWriter<'a> {
         if old_handle == new_handle && !self.changes_partition(old, new)? {
             self.update_in_place(old, new, new_handle).await?;
         } else {
+            assert!(self.copied_cells.is_none(), "a row with placeholders is moved");
             // A duplicate primary key is detected before any index is touched.
             if let Some(duplicate) = self.lock_new_handle(new, new_handle).await? {
                 return Err(duplicate);
@@ -737,7 +754,11 @@ impl<'a> TableWriter<'a> {
         }
         self.effects.record_row_change(self.table.id, 0);
         self.count_change(|io| io.updates += 1);
-        Ok(self.txn.overwrite(row::row_key(table.id, handle), Some(row::encode_row(self.table, new)?))?)
+        let value = match self.copied_cells {
+            Some(copied) => row::encode_updated_row(self.table, new, copied.stored_row, copied.offsets)?,
+            None => row::encode_row(self.table, new)?,
+        };
+        Ok(self.txn.overwrite(row::row_key(table.id, handle), Some(value))?)
     }
 
     /// Updates a row's entries in an index in which it may have any number of them.

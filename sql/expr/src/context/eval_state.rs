@@ -27,6 +27,8 @@ pub struct EvalState {
     deferred: Mutex<HashMap<usize, Deferred>>,
     /// See [`EvalState::mark_execution_dependent`].
     is_execution_dependent: AtomicBool,
+    /// Set once the statement has evaluated LAST_INSERT_ID(expr).
+    pub(crate) has_assigned_insert_id: AtomicBool,
 }
 
 /// The diagnostics of a subquery that ran before its value was needed.

@@ -6,6 +6,7 @@ pub(crate) mod value_charge;
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -326,6 +327,8 @@ pub enum OnBadValue {
 /// shared through an `Arc`.
 #[derive(Debug)]
 pub struct EvalContext {
+    /// The state that the statements of a session share. The context dereferences to it.
+    pub session: Arc<EvalSession>,
     pub sql_mode: SqlMode,
     pub time_zone: TimeZone,
     /// `system_time_zone`
@@ -336,17 +339,11 @@ pub struct EvalContext {
     pub params: Vec<Datum>,
     pub on_bad_value: OnBadValue,
     pub warnings: Arc<Warnings>,
-    pub user_vars: Arc<UserVars>,
-    pub connection: Arc<ConnectionInfo>,
     pub connection_collation: Collation,
     /// `default_collation_for_utf8mb4`
     pub utf8mb4_collation: Collation,
     /// `character_set_client`: the character set of the statement text.
     pub client_charset: Charset,
-    /// LAST_INSERT_ID() as set by the previous statement. LAST_INSERT_ID(expr) updates it.
-    pub last_insert_id: Arc<AtomicU64>,
-    /// Set once this statement has evaluated LAST_INSERT_ID(expr).
-    pub last_insert_id_assigned: Arc<AtomicBool>,
     /// FOUND_ROWS() of the previous statement.
     pub found_rows: u64,
     /// ROW_COUNT() of the previous statement.
@@ -354,35 +351,72 @@ pub struct EvalContext {
     pub div_precision_increment: u8,
     pub group_concat_max_len: u64,
     pub max_allowed_packet: u64,
-    pub max_points_in_geometry: u32,
     pub default_week_format: u8,
     /// `lc_time_names`: names of days and months.
     pub time_names: &'static Locale,
+    /// The spatial reference systems of the statement's schema version. A store has only the predefined ones.
+    pub spatial_systems: SpatialSystems,
+    /// Memory tracker that results are charged to.
+    pub memory: Arc<MemoryTracker>,
+    pub state: Arc<EvalState>,
+    /// Query attributes sent by the client with the statement, by name.
+    pub query_attributes: Arc<[(String, Datum)]>,
+}
+
+/// The part of an [`EvalContext`] that stays the same from one statement of a session to the next.
+#[derive(Debug, Clone)]
+pub struct EvalSession {
+    pub user_vars: Arc<UserVars>,
+    pub connection: Arc<ConnectionInfo>,
+    /// LAST_INSERT_ID() as set by the previous statement. LAST_INSERT_ID(expr) updates it.
+    pub last_insert_id: Arc<AtomicU64>,
+    pub max_points_in_geometry: u32,
     /// If false, TIMESTAMP columns are NOT NULL by default, and assigning NULL to such a column stores the
     /// current time.
     pub explicit_defaults_for_timestamp: bool,
     /// `block_encryption_mode`
     pub cipher_mode: CipherMode,
-    /// The spatial reference systems of the statement's schema version. A store has only the predefined ones.
-    pub spatial_systems: SpatialSystems,
     pub killed: Arc<AtomicBool>,
     pub stage: Arc<ExecutionStage>,
-    /// Memory tracker that results are charged to.
-    pub memory: Arc<MemoryTracker>,
-    pub state: Arc<EvalState>,
     /// For GET_LOCK().
     pub named_locks: Option<Arc<dyn NamedLocks>>,
     /// For UUID_SHORT().
     pub short_uuids: Option<Arc<dyn ShortUuids>>,
     /// `None` in a store, where there is no session.
     pub server: Option<Arc<dyn ServerContext>>,
-    /// Query attributes sent by the client with the statement, by name.
-    pub query_attributes: Arc<[(String, Datum)]>,
+}
+
+impl Default for EvalSession {
+    fn default() -> EvalSession {
+        EvalSession {
+            user_vars: Arc::default(),
+            connection: Arc::default(),
+            last_insert_id: Arc::default(),
+            max_points_in_geometry: 65_536,
+            explicit_defaults_for_timestamp: true,
+            cipher_mode: CipherMode::default(),
+            killed: Arc::default(),
+            stage: Arc::default(),
+            named_locks: None,
+            short_uuids: None,
+            server: None,
+        }
+    }
+}
+
+impl Deref for EvalContext {
+    type Target = EvalSession;
+
+    #[inline]
+    fn deref(&self) -> &EvalSession {
+        &self.session
+    }
 }
 
 impl Default for EvalContext {
     fn default() -> EvalContext {
         EvalContext {
+            session: Arc::default(),
             sql_mode: SqlMode::DEFAULT,
             time_zone: TimeZone::utc(),
             system_zone: SystemZone::UTC,
@@ -390,31 +424,19 @@ impl Default for EvalContext {
             params: Vec::new(),
             on_bad_value: OnBadValue::Warn,
             warnings: Arc::default(),
-            user_vars: Arc::default(),
-            connection: Arc::default(),
             connection_collation: Collation::DEFAULT,
             utf8mb4_collation: Collation::DEFAULT,
             client_charset: Charset::Utf8mb4,
-            last_insert_id: Arc::default(),
-            last_insert_id_assigned: Arc::default(),
             found_rows: 0,
             row_count: -1,
             div_precision_increment: 4,
             group_concat_max_len: 1024,
             max_allowed_packet: 64 << 20,
-            max_points_in_geometry: 65_536,
             default_week_format: 0,
             time_names: Locale::english(),
-            explicit_defaults_for_timestamp: true,
-            cipher_mode: CipherMode::default(),
             spatial_systems: SpatialSystems::default(),
-            killed: Arc::default(),
-            stage: Arc::default(),
             memory: Arc::default(),
             state: Arc::default(),
-            named_locks: None,
-            short_uuids: None,
-            server: None,
             query_attributes: Arc::default(),
         }
     }
@@ -480,7 +502,8 @@ impl EvalContext {
     /// Returns the value that this statement has passed to LAST_INSERT_ID(expr), if any.
     #[must_use]
     pub fn assigned_insert_id(&self) -> Option<u64> {
-        self.last_insert_id_assigned
+        self.state
+            .has_assigned_insert_id
             .load(Ordering::Relaxed)
             .then(|| self.last_insert_id.load(Ordering::Relaxed))
     }
@@ -501,6 +524,7 @@ impl EvalContext {
     #[must_use]
     pub fn for_folding(&self) -> EvalContext {
         EvalContext {
+            session: Arc::clone(&self.session),
             sql_mode: self.sql_mode,
             time_zone: self.time_zone.clone(),
             system_zone: self.system_zone.clone(),
@@ -508,31 +532,19 @@ impl EvalContext {
             params: Vec::new(),
             on_bad_value: self.on_bad_value,
             warnings: Arc::default(),
-            user_vars: self.user_vars.clone(),
-            connection: self.connection.clone(),
             connection_collation: self.connection_collation,
             utf8mb4_collation: self.utf8mb4_collation,
             client_charset: self.client_charset,
-            last_insert_id: self.last_insert_id.clone(),
-            last_insert_id_assigned: self.last_insert_id_assigned.clone(),
             found_rows: self.found_rows,
             row_count: self.row_count,
             div_precision_increment: self.div_precision_increment,
             group_concat_max_len: self.group_concat_max_len,
             max_allowed_packet: self.max_allowed_packet,
-            max_points_in_geometry: self.max_points_in_geometry,
             default_week_format: self.default_week_format,
             time_names: self.time_names,
-            explicit_defaults_for_timestamp: self.explicit_defaults_for_timestamp,
-            cipher_mode: self.cipher_mode,
             spatial_systems: self.spatial_systems.clone(),
-            killed: self.killed.clone(),
-            stage: self.stage.clone(),
             memory: self.memory.clone(),
             state: self.state.clone(),
-            named_locks: self.named_locks.clone(),
-            short_uuids: self.short_uuids.clone(),
-            server: self.server.clone(),
             query_attributes: self.query_attributes.clone(),
         }
     }

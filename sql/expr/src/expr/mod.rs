@@ -550,6 +550,11 @@ impl Expr {
     ///
     /// Fails if a function fails, or with `Internal` if a column or parameter is missing.
     pub fn eval_row(&self, ctx: &EvalContext, row: &[Datum]) -> Result<Datum> {
+        if let Expr::Column { index, .. } = self
+            && let Some(value) = row.get(*index)
+        {
+            return Ok(value.clone());
+        }
         match self.eval_value(ctx, &EvalInput::Row(row))? {
             EvalValue::Scalar(value) => Ok(value),
             EvalValue::Array(array) => Ok(rutile_types::array::datum_at(&array, self.field_type(), 0)),

@@ -25,6 +25,7 @@
 
 pub mod access_path;
 pub mod cardinality;
+mod copied_columns;
 mod coprocessor;
 mod demand;
 mod index_join;
@@ -94,7 +95,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
     let body = match bound.statement {
         LogicalStatement::Query(plan) => PlanBody::Query(optimizer.query(plan)?),
         LogicalStatement::Insert(plan) => PlanBody::Insert(optimizer.insert(plan)?),
-        LogicalStatement::Update(UpdatePlan { reader, targets, assignments, checks, ignore }) => {
+        LogicalStatement::Update(UpdatePlan { reader, targets, assignments, checks, ignore, .. }) => {
             let mut reader = optimizer.query(reader)?;
             let depends_on_order = |assignment: &Assignment| match &assignment.value {
                 InsertValue::Expr(expr) => expr.depends_on_row_order(),
@@ -110,7 +111,9 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
                 Ok(ViewCheck { view, check, targets })
             });
             let checks = planned.collect::<Result<_>>()?;
-            PlanBody::Update(UpdatePlan { reader, targets, assignments, checks, ignore })
+            let update =
+                UpdatePlan { reader, targets, assignments, checks, ignore, copied_columns: Vec::new() };
+            PlanBody::Update(UpdatePlan { copied_columns: copied_columns::find(&update), ..update })
         }
         LogicalStatement::Delete(DeletePlan { reader, targets, ignore, expired }) => {
             PlanBody::Delete(DeletePlan { reader: optimizer.query(reader)?, targets, ignore, expired })

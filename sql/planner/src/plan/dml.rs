@@ -255,6 +255,9 @@ pub struct UpdatePlan<P = PhysicalPlan> {
     pub assignments: Vec<Assignment>,
     pub checks: Vec<ViewCheck<P>>,
     pub ignore: bool,
+    /// The offsets, in ascending order, of the target's string columns whose values nothing looks at. Their
+    /// cells may be copied from the old row to the new without being decoded.
+    pub copied_columns: Vec<usize>,
 }
 
 /// DELETE from one or several tables.

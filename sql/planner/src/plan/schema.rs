@@ -54,6 +54,20 @@ pub struct Schema {
     arrow: OnceLock<arrow::datatypes::SchemaRef>,
     /// Positions by column id, built on first use for wide schemas.
     positions: OnceLock<HashMap<ColumnId, usize>>,
+    /// Set when the schema is first sent to a client.
+    pub definitions: EncodedDefinitions,
+}
+
+/// The column definitions of a result set in the form in which the server sends them, with the id of the
+/// collation that they were encoded for. A cached plan keeps them for its later executions.
+#[derive(Debug, Default)]
+pub struct EncodedDefinitions(pub OnceLock<(Option<u16>, Vec<Vec<u8>>)>);
+
+/// A schema is copied in order to be changed, so the copy has no definitions.
+impl Clone for EncodedDefinitions {
+    fn clone(&self) -> Self {
+        EncodedDefinitions::default()
+    }
 }
 
 /// Maximum number of columns for a linear search; wider schemas use a map.
@@ -106,6 +120,12 @@ impl OutputColumn {
 }
 
 impl Schema {
+    /// Estimates the memory of the [encoded definitions](Schema::definitions).
+    pub fn definition_bytes(&self) -> usize {
+        let names = self.columns.iter().flat_map(|c| [&c.db, &c.table, &c.org_table, &c.name, &c.org_name]);
+        64 * self.columns.len() + names.map(String::len).sum::<usize>()
+    }
+
     pub fn new(columns: Vec<OutputColumn>) -> SchemaRef {
         checkpoint(size_of_val(columns.as_slice()) / STEP_BYTES);
         Arc::new(Schema { columns, ..Schema::default() })

@@ -100,13 +100,22 @@ pub fn handle_of_values(table: &TableInfo, values: &[Datum]) -> Result<Option<Ha
         HandleKind::Common => {
             let primary =
                 table.primary().ok_or_else(|| Error::internal("a clustered table has no primary key"))?;
-            let mut out = Vec::with_capacity(32);
-            for (part, value) in primary.columns.iter().zip(values) {
-                encode_value(&mut out, value, table.columns[part.offset].key_type(), part)?;
-            }
-            Ok(Some(Handle::Common(out.into())))
+            common_handle(table, primary, values.iter()).map(Some)
         }
     }
+}
+
+/// Encodes the values of a clustered primary key, none of which is NULL.
+fn common_handle<'a>(
+    table: &TableInfo,
+    primary: &IndexInfo,
+    values: impl Iterator<Item = &'a Datum>,
+) -> Result<Handle> {
+    let mut out = Vec::with_capacity(64);
+    for (part, value) in primary.columns.iter().zip(values) {
+        encode_value(&mut out, value, table.columns[part.offset].key_type(), part)?;
+    }
+    Ok(Handle::Common(Bytes::copy_from_slice(&out)))
 }
 
 /// Returns a row's handle from its primary key columns, or `None` if the table uses a hidden row ID.
@@ -121,8 +130,11 @@ pub fn handle_of_row(table: &TableInfo, row: &[Datum]) -> Result<Option<Handle>>
         HandleKind::Common => {
             let primary =
                 table.primary().ok_or_else(|| Error::internal("a clustered table has no primary key"))?;
-            let values: Vec<Datum> = primary.columns.iter().map(|part| row[part.offset].clone()).collect();
-            handle_of_values(table, &values)
+            let values = primary.columns.iter().map(|part| &row[part.offset]);
+            if values.clone().any(Datum::is_null) {
+                return Ok(None);
+            }
+            common_handle(table, primary, values).map(Some)
         }
     }
 }

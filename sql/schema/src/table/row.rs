@@ -9,6 +9,7 @@ use rutile_expr::EvalContext;
 use rutile_proto::codec;
 use rutile_proto::key::KeyRange;
 use rutile_types::Datum;
+use rutile_types::row::RowWriter;
 use rutile_types::row::{Cell, RowView, decode_value};
 use rutile_types::scan::{PREFIX_LEN, RECORD_PREFIX_SEP};
 
@@ -111,7 +112,12 @@ pub(super) fn indexes_prefix(table: TableId, capacity: usize) -> Vec<u8> {
 
 /// Returns the key of a row.
 pub fn row_key(table: TableId, handle: &Handle) -> Bytes {
-    let mut key = row_prefix(table);
+    // `Bytes` takes over a vector without spare capacity more cheaply.
+    let handle_len = match handle {
+        Handle::Int(_) => size_of::<u64>(),
+        Handle::Common(bytes) => bytes.len(),
+    };
+    let mut key = prefix(table, RECORD_PREFIX_SEP, handle_len);
     handle.encode(&mut key);
     key.into()
 }
@@ -157,16 +163,47 @@ pub fn handle_of_row_key(table: &TableInfo, key: &[u8]) -> Result<Handle> {
 ///
 /// Currently never fails.
 pub fn encode_row(table: &TableInfo, row: &[Datum]) -> Result<Bytes> {
+    encode_cells(table, row, |_, _| Ok(Cell::Missing))
+}
+
+/// Like [`encode_row`], but takes the cells of the columns at the ascending offsets `copied` from the `stored`
+/// row, if it has them.
+///
+/// # Errors
+///
+/// Fails if the stored row is corrupt.
+pub fn encode_updated_row(
+    table: &TableInfo,
+    row: &[Datum],
+    stored: &[u8],
+    copied: &[usize],
+) -> Result<Bytes> {
+    let stored = RowView::new(stored)?;
+    let mut copied = copied.iter().peekable();
+    encode_cells(table, row, |offset, column_id| match copied.next_if_eq(&&offset) {
+        Some(_) => Ok(stored.cell(column_id)?),
+        None => Ok(Cell::Missing),
+    })
+}
+
+/// Encodes a row. `copied_cell` gets the offset and the id of each column, and may return its encoded value.
+fn encode_cells<'a>(
+    table: &TableInfo,
+    row: &'a [Datum],
+    mut copied_cell: impl FnMut(usize, i64) -> Result<Cell<'a>>,
+) -> Result<Bytes> {
     let handle = int_handle(table);
-    let mut columns: Vec<(i64, &Datum)> = Vec::with_capacity(row.len());
+    let mut writer = RowWriter::with_capacity(row.len());
     for (offset, column) in table.columns.iter().enumerate() {
-        if !column.state.is_writable() || handle == Some(offset) {
-            continue;
+        let cell = copied_cell(offset, column.id.0)?;
+        if cell != Cell::Missing {
+            writer.push_cell(column.id.0, cell);
+        } else if column.state.is_writable() && handle != Some(offset) {
+            writer.push(column.id.0, &row[offset]);
         }
-        columns.push((column.id.0, &row[offset]));
     }
     let mut value = Vec::new();
-    rutile_types::row::encode(&columns, &mut value);
+    writer.finish_into(&mut value);
     Ok(value.into())
 }
 

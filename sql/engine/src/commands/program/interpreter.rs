@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use arrow::record_batch::RecordBatch;
 use futures::future::BoxFuture;
 use rutile_base::Reservation;
+use rutile_base::future::boxed;
 use rutile_base::memory::measure;
 use rutile_error::{Error, Result, WarningLevel};
 use rutile_executor::context::{ResultRows, RowCursor, StatementContext};
@@ -173,7 +174,7 @@ pub(super) fn run_program<'a>(
     activation: &'a mut Activation<'_>,
     invoker: Option<&'a (String, String)>,
 ) -> BoxFuture<'a, Result<Option<Datum>>> {
-    Box::pin(async move {
+    boxed(|| async move {
         let compiled = activation.compiled;
         let mut program = ProgramFrame::push(caller.frame, compiled, invoker)?;
         let runs_as = &program.frame.identity.account;
@@ -350,7 +351,7 @@ async fn run_operation(
             });
             return value.await.map(Flow::Return);
         }
-        Operation::Execute { fragment } => Box::pin(execute_fragment(caller, activation, *fragment)).await?,
+        Operation::Execute { fragment } => boxed(|| execute_fragment(caller, activation, *fragment)).await?,
         Operation::DeclareCursor { cursor } => activation.cursors[*cursor] = None,
         Operation::Open { cursor } => Box::pin(open_program_cursor(caller, activation, *cursor)).await?,
         Operation::Fetch { cursor, slots } => {
@@ -405,7 +406,7 @@ async fn with_value<T>(
     let Some((expr, is_immutable)) =
         scalar.as_ref().and_then(|scalar| Some((scalar.expr.as_ref()?, scalar.is_immutable)))
     else {
-        let (value, ty) = Box::pin(evaluate_fragment(caller, activation, index, is_assigned)).await?;
+        let (value, ty) = boxed(|| evaluate_fragment(caller, activation, index, is_assigned)).await?;
         let contexts = scalar_contexts(caller);
         return consume(
             activation,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
+use rutile_base::future::boxed;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Programs, StatementContext};
 use rutile_expr::{Call, Warnings};
@@ -87,7 +88,7 @@ impl Programs for NestedPrograms {
         args: Vec<Datum>,
         warnings: &'a Warnings,
     ) -> BoxFuture<'a, Result<Datum>> {
-        Box::pin(async move {
+        boxed(|| async move {
             let used = self.plan.routines.iter().find(|used| used.slot == call.subquery_slot());
             let used = used.ok_or_else(|| Error::internal("a called function is not in the plan"))?;
             let mut invoker = self.invoker.lock().await;
@@ -127,7 +128,7 @@ impl Programs for NestedPrograms {
         old: &'a [Datum],
         new: &'a mut [Datum],
     ) -> BoxFuture<'a, Result<Vec<usize>>> {
-        Box::pin(async move {
+        boxed(|| async move {
             let used = self.plan.present_uses().find(|used| used.table.id == table.id);
             let used = used.ok_or_else(|| Error::internal("a changed table is not in the plan"))?;
             let mut invoker = self.invoker.lock().await;

@@ -6,6 +6,7 @@ mod bulk_load;
 use std::collections::VecDeque;
 
 use rutile_base::cpu;
+use rutile_base::future::boxed;
 use rutile_catalog::auto_id;
 use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment::implicit_default;
@@ -38,13 +39,18 @@ use crate::writer::{KeyMode, TableWriter, UniqueConflict};
 /// write fails.
 pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
-    let mut inserter = Inserter::new(plan, ctx, &eval).await?;
+    let own_rows = ctx.statement.inserted_rows.lock().take();
+    let rows = match &plan.source {
+        InsertSource::Values(rows) => own_rows.as_deref().unwrap_or(rows),
+        InsertSource::File(_) | InsertSource::Query(_) => &[],
+    };
+    let mut inserter = Inserter::new(plan, rows, ctx, &eval).await?;
     match &plan.source {
         InsertSource::File(file) => {
             // The OK packet of LOAD DATA has no insert ID.
             return Box::pin(super::load_data::load(plan, file, inserter, &ctx.statement)).await;
         }
-        InsertSource::Values(rows) => {
+        InsertSource::Values(_) => {
             for values in rows {
                 let new = inserter.row_from_values(values, rows.len() == 1).await?;
                 inserter.add(new).await?;
@@ -110,6 +116,8 @@ pub(crate) struct Inserter<'a> {
     without_default: Vec<usize>,
     pub counts: InsertCounts,
     row_number: usize,
+    /// Whether the source is a VALUES list of several rows.
+    has_several_rows: bool,
     load: BulkLoadState,
     /// `None` if the table has no AUTO_INCREMENT column.
     ids: Option<IdGenerator<'a>>,
@@ -122,8 +130,7 @@ pub(crate) struct Inserter<'a> {
 
 /// Returns the columns' defaults if a VALUES expression reads columns. A missing default is not an error
 /// here.
-fn unassigned(plan: &InsertPlan, eval: &EvalContext) -> Row {
-    let InsertSource::Values(rows) = &plan.source else { return Row::new() };
+fn unassigned(plan: &InsertPlan, rows: &[Vec<InsertValue>], eval: &EvalContext) -> Row {
     let reads = |value: &InsertValue| match value {
         InsertValue::Expr(Expr::Literal { .. } | Expr::Param { .. }) | InsertValue::Default => false,
         InsertValue::Expr(expr) => !expr.columns().is_empty(),
@@ -140,8 +147,10 @@ fn unassigned(plan: &InsertPlan, eval: &EvalContext) -> Row {
 }
 
 impl<'a> Inserter<'a> {
-    pub(crate) async fn new(
+    /// Creates an inserter. `rows` is empty unless the source is a VALUES list.
+    async fn new(
         plan: &'a InsertPlan,
+        rows: &[Vec<InsertValue>],
         exec: &'a ExecContext,
         eval: &'a EvalContext,
     ) -> Result<Self> {
@@ -157,10 +166,6 @@ impl<'a> Inserter<'a> {
         for offset in &plan.columns {
             is_named[*offset] = true;
         }
-        let known_rows = match &plan.source {
-            InsertSource::Values(rows) => rows.len(),
-            _ => 0,
-        };
         Ok(Inserter {
             plan,
             exec,
@@ -169,14 +174,15 @@ impl<'a> Inserter<'a> {
             writer,
             is_named,
             defaults,
-            unassigned: unassigned(plan, eval),
+            unassigned: unassigned(plan, rows, eval),
             without_default: Vec::new(),
             counts: InsertCounts::default(),
             row_number: 0,
             load: BulkLoadState::for_plan(plan),
-            ids: IdGenerator::new(&plan.table, known_rows, ctx),
+            ids: IdGenerator::new(&plan.table, rows.len(), ctx),
+            has_several_rows: rows.len() > 1,
             last_row_id: 0,
-            pending: Vec::new(),
+            pending: Vec::with_capacity(rows.len().min(CHUNK_ROWS)),
             pending_bytes: 0,
         })
     }
@@ -190,9 +196,11 @@ impl<'a> Inserter<'a> {
         let InsertCounts { records, inserted, deleted, updated } = self.counts;
         let duplicates = if self.plan.ignore { records - inserted } else { deleted + updated };
         let warnings = self.eval.warnings.count();
-        self.ctx
-            .effects
-            .set_info(format!("Records: {records}  Duplicates: {duplicates}  Warnings: {warnings}"));
+        self.ctx.effects.set_info(&[
+            ("Records", records),
+            ("Duplicates", duplicates),
+            ("Warnings", warnings),
+        ]);
     }
 
     /// Returns the insert ID of the OK packet: the first generated value that was inserted, or else the
@@ -582,7 +590,7 @@ impl<'a> Inserter<'a> {
         loop {
             if self.writer.needs_prefetch() && !rows.is_empty() {
                 let next: Vec<(&Row, &Handle)> = rows.iter().map(|new| (&new.row, &new.handle)).collect();
-                Box::pin(self.writer.prefetch(&next, mode)).await?;
+                boxed(|| self.writer.prefetch(&next, mode)).await?;
             }
             let Some(mut new) = rows.pop_front() else { return Ok(()) };
             self.counts.records += 1;
@@ -685,10 +693,9 @@ impl<'a> Inserter<'a> {
     /// column is NOT NULL. As in MySQL, only a VALUES list of several rows and IGNORE store the implicit
     /// default instead.
     fn refuses_null_in_update(&self, column: &ColumnInfo) -> bool {
-        let has_several_rows = matches!(&self.plan.source, InsertSource::Values(rows) if rows.len() > 1);
         let may_be_replaced =
             column.auto_increment || triggers::exist_before(self.table(), TriggerEvent::Update);
-        !(has_several_rows || self.plan.ignore || may_be_replaced)
+        !(self.has_several_rows || self.plan.ignore || may_be_replaced)
     }
 
     /// Applies ON DUPLICATE KEY UPDATE to the conflicting row. Counts 2 affected rows if it changes, and

@@ -5,9 +5,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
+use rutile_base::future::boxed;
 use rutile_client::{AbsentKey, KeyLock, LockOptions, ReadView, Transaction};
 use rutile_error::Result;
 use rutile_expr::convert::to_bool;
@@ -20,11 +20,12 @@ use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
 use rutile_schema::table::index::{handle_of_values, unique_key};
 use rutile_schema::table::index_kind::handle_of_entry;
 use rutile_schema::table::row::{Handle, Row, decode_column, row_key};
-use rutile_types::array::array_from_datums;
+use rutile_types::Datum;
+use rutile_types::row::Cell;
 use rutile_types::row::RowView;
-use rutile_types::{Datum, array};
 
 use super::{io_counts, key_ranges, locking, partitions};
+use crate::context::batch_of_row;
 use crate::operator::{ExecContext, RowStream};
 
 /// Returns whether [`read`] can execute a point get. It keeps every lock that it takes, so a row that must be
@@ -40,28 +41,11 @@ pub(crate) fn open(get: &PointGet, schema: &SchemaRef, ctx: &ExecContext) -> Row
     let get = get.clone();
     let schema = Arc::clone(schema);
     let ctx = ctx.clone();
-    futures::stream::once(async move { run(&get, &schema, &ctx, false).await })
-        .filter_map(|row| async move { row.transpose() })
-        .boxed()
-}
-
-/// Returns the result of [`read`] as a batch.
-///
-/// # Errors
-///
-/// Fails as [`read`] does.
-pub async fn run(
-    get: &PointGet,
-    schema: &SchemaRef,
-    ctx: &ExecContext,
-    is_whole_statement: bool,
-) -> Result<Option<RecordBatch>> {
-    let Some(row) = read(get, ctx, is_whole_statement).await? else { return Ok(None) };
-    let mut arrays = Vec::with_capacity(row.len());
-    for (value, column) in row.into_iter().zip(&schema.columns) {
-        arrays.push(array_from_datums(&column.ty, [&value])?);
-    }
-    array::from_arrays(&schema.arrow(), arrays, 1).map(Some)
+    let batch = || async move {
+        let row = read(&get, &ctx, false).await?;
+        row.map(|row| batch_of_row(&schema, &row)).transpose()
+    };
+    futures::stream::once(boxed(batch)).filter_map(|batch| std::future::ready(batch.transpose())).boxed()
 }
 
 /// Returns the row, if it exists and passes the filter. If `is_whole_statement` is true, the get may read the
@@ -71,6 +55,23 @@ pub async fn run(
 ///
 /// Fails if the read or lock fails, or an expression cannot be evaluated.
 pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -> Result<Option<Row>> {
+    let Some(stored) = fetch(get, ctx, is_whole_statement).await? else { return Ok(None) };
+    output(get, &stored, &[], &ctx.eval)
+}
+
+/// A row in its stored form.
+pub(crate) struct StoredRow {
+    key: Bytes,
+    handle: Handle,
+    pub value: Bytes,
+}
+
+/// Reads or locks the row, without decoding it. See [`read`].
+pub(crate) async fn fetch(
+    get: &PointGet,
+    ctx: &ExecContext,
+    is_whole_statement: bool,
+) -> Result<Option<StoredRow>> {
     let Some(values) = key_values(&get.access.table, &get.key, ctx)? else { return Ok(None) };
     let columns = key_columns(&get.access.table, &get.key);
     let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { return Ok(None) };
@@ -105,7 +106,7 @@ pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -
         Box::pin(txn.locker().validate_lock(entry_key)).await?;
     }
     ctx.eval.stage.add_fetched(io_counts::target(&get.access.table, get.key.index.as_deref()), 1);
-    output(get, &key, &handle, &value, &ctx.eval)
+    Ok(Some(StoredRow { key, handle, value }))
 }
 
 /// Returns the key of the unique index entry for `values` if the stored row has other values, as it may after
@@ -130,20 +131,27 @@ fn stale_entry(
     Ok(unique_key(table, index, values)?.filter(|key| Some(key) != current_key.as_ref()))
 }
 
-/// Returns the output for a stored row, if it passes the filter.
-fn output(
+/// Returns the output for a stored row, if it passes the filter. The columns at the ascending offsets `copied`
+/// are not decoded: they get an empty placeholder instead of a stored string.
+pub(crate) fn output(
     get: &PointGet,
-    key: &[u8],
-    handle: &Handle,
-    value: &[u8],
+    stored: &StoredRow,
+    copied: &[usize],
     eval: &EvalContext,
 ) -> Result<Option<Row>> {
-    let stored = RowView::new(value)?;
+    let table = &get.access.table;
+    let cells = RowView::new(&stored.value)?;
+    let mut copied = copied.iter().peekable();
     let mut row = Vec::with_capacity(get.access.offsets.len());
     for &offset in &get.access.offsets {
-        row.push(match offset {
-            ROW_KEY_OFFSET => Datum::Bytes(key.to_vec()),
-            _ => decode_column(eval, &get.access.table, handle, &stored, offset)?,
+        row.push(if offset == ROW_KEY_OFFSET {
+            Datum::Bytes(stored.key.to_vec())
+        } else if copied.next_if_eq(&&offset).is_some()
+            && matches!(cells.cell(table.columns[offset].id.0)?, Cell::Value(_))
+        {
+            Datum::Bytes(Vec::new())
+        } else {
+            decode_column(eval, table, &stored.handle, &cells, offset)?
         });
     }
     for predicate in &get.filter {
@@ -232,7 +240,9 @@ impl<'c> Guess<'c> {
         };
         let key = row_key(table.id, &handle);
         let value = txn.locker().guess(&key)?;
-        let row = output(get, &key, &handle, &value, &ctx.eval).ok()??;
+        let stored = StoredRow { key, handle, value };
+        let row = output(get, &stored, &[], &ctx.eval).ok()??;
+        let StoredRow { key, handle, value } = stored;
         keys.push(key);
         values.push(value);
         Some(Guess { txn, keys, values, handle, row })

@@ -3,6 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 
 use bytes::Bytes;
+use rutile_base::future::boxed;
 use rutile_client::{KvPair, ReadView};
 
 use rutile_error::Result;
@@ -39,7 +40,7 @@ impl RowFetch {
         let unread = unread.collect::<Vec<_>>();
         let mut complete = self.slots.len();
         if !unread.is_empty() {
-            let (mut values, remaining) = Box::pin(view.batch_get_page(unread)).await?;
+            let (mut values, remaining) = boxed(|| view.batch_get_page(unread)).await?;
             for (key, value) in self.slots.iter_mut().filter(|(_, value)| value.is_none()) {
                 *value = values.remove(key);
             }

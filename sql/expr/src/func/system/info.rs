@@ -135,7 +135,7 @@ fn row_count(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
 fn last_insert_id(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let id = &scope.ctx.last_insert_id;
     let Some(value) = args.first() else { return Ok(Datum::UInt(id.load(Ordering::Relaxed))) };
-    scope.ctx.last_insert_id_assigned.store(true, Ordering::Relaxed);
+    scope.ctx.state.has_assigned_insert_id.store(true, Ordering::Relaxed);
     let value = match value {
         Datum::Null => {
             id.store(0, Ordering::Relaxed);

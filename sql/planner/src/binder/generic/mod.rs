@@ -21,7 +21,8 @@
 //! column, the plan of `n = '5'` thus serves `n = '7'` but not `n = '5x'`. The optimizer sees only the slots.
 //! All other literals are *pinned*: the plan applies only to texts in which they are identical.
 //!
-//! The rows of `INSERT … VALUES` have no slots. They are bound for each execution, so their number may vary.
+//! The rows of `INSERT … VALUES` have no slots. They are bound for each execution and passed beside the
+//! plan ([`Substitution::inserted_rows`]), so their number may vary.
 
 mod plain_literals;
 mod recorder;

@@ -66,7 +66,7 @@ impl PlainLiterals {
     }
 }
 
-/// Binds one literal of an argument without parsing it, if it is an unsigned number or an ASCII string.
+/// Binds one literal of an argument without parsing it, if it is an unsigned number, an ASCII string or NULL.
 pub(super) fn bind(
     text: ShapedText<'_>,
     argument: usize,
@@ -80,6 +80,7 @@ pub(super) fn bind(
     }
     match shape.integer(text, argument, element) {
         Some(number) => Some(Expr::int(number)),
+        None if shape.is_null(text, argument, element) => Some(Expr::null()),
         None => Expr::number(shape.decimal(text, argument, element)?).ok(),
     }
 }

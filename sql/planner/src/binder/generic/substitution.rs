@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rutile_error::Error;
+use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::LiteralPosition;
 use rutile_parser::text::shape::ArgumentKind;
@@ -101,7 +101,7 @@ impl Substitution {
         params: &[Datum],
         bind: impl Fn(&Site, &mut Vec<Datum>) -> Option<()>,
     ) -> Option<Vec<Datum>> {
-        let mut values = Vec::new();
+        let mut values = Vec::with_capacity(self.steps.len());
         for step in &self.steps {
             match step {
                 Step::Site(site) => {
@@ -124,56 +124,79 @@ impl Substitution {
         Some(values)
     }
 
-    /// Returns the plan to execute: `plan`, or a copy with this text's rows or column names. Returns `None`
-    /// if a row or a name is invalid.
-    pub fn apply(&self, plan: &Arc<Plan>, text: ShapedText<'_>, ctx: BindContext<'_>) -> Option<Arc<Plan>> {
-        if self.rows.is_none() && titles::are_unchanged(&self.titles, text.shape, text.text) {
+    /// Returns the plan to execute: `plan`, or a copy with this text's column names. Returns `None` if a name
+    /// is invalid.
+    pub fn with_titles(&self, plan: &Arc<Plan>, text: ShapedText<'_>) -> Option<Arc<Plan>> {
+        if titles::are_unchanged(&self.titles, text.shape, text.text) {
             return Some(Arc::clone(plan));
         }
         let mut plan = Plan::clone(plan);
-        if let PlanBody::Query(query) = &mut plan.body {
-            query.schema = titles::renamed(&query.schema, &self.titles, text.shape, text.text)?;
-            return Some(Arc::new(plan));
-        }
-        let template = self.rows.as_ref()?;
+        let PlanBody::Query(query) = &mut plan.body else { return None };
+        query.schema = titles::renamed(&query.schema, &self.titles, text.shape, text.text)?;
+        Some(Arc::new(plan))
+    }
+
+    /// Returns the rows of this text, if `plan` is an `INSERT … VALUES` that has only their template. Returns
+    /// `None` if a row is invalid.
+    pub fn inserted_rows(
+        &self,
+        plan: &Plan,
+        text: ShapedText<'_>,
+        ctx: BindContext<'_>,
+    ) -> Option<Option<Vec<Vec<InsertValue>>>> {
+        let Some(template) = &self.rows else { return Some(None) };
         let ArgumentKind::Rows { count } = text.shape.arguments[template.argument].kind else { return None };
-        let PlanBody::Insert(insert) = &mut plan.body else { return None };
-        let InsertSource::Values(rows) = &mut insert.source else { return None };
-        let first = rows.pop()?;
-        let has_literals: Vec<bool> =
-            template.values.iter().map(|value| position(value).is_some() || has_input(value)).collect();
-        let chain = Rc::new(ScopeChain::default());
-        let mut names = ExprScope::new(&chain, Clause::Values);
-        let allows_plain = ctx.allows(FastPath::PlainLiterals);
-        rows.reserve(count);
-        let bound = Binder::new(ctx, 0).nested(|binder| {
+        let PlanBody::Insert(insert) = &plan.body else { return None };
+        let InsertSource::Values(rows) = &insert.source else { return None };
+        let first = rows.last()?;
+        let bind_rows = || {
+            let mut binder = None;
+            let mut rows = Vec::with_capacity(count);
             for row in 0..count {
-                let mut values = Vec::with_capacity(first.len());
-                for (index, value) in first.iter().enumerate() {
-                    if has_literals.get(index) != Some(&true) {
-                        values.push(value.clone());
-                        continue;
-                    }
-                    let value = &template.values[index];
-                    let skipped = row * template.literal_count;
-                    let plain = position(value).filter(|_| allows_plain).and_then(
-                        |LiteralPosition { element, .. }| {
-                            let element = skipped + usize::from(element);
-                            plain_literals::bind(text, template.argument, element, ctx.eval)
-                        },
-                    );
-                    if let Some(literal) = plain {
-                        values.push(InsertValue::Expr(literal));
-                        continue;
-                    }
-                    let expr = text.instantiate(value, skipped);
-                    let expr = expr.ok_or_else(|| Error::internal("a row does not match its template"))?;
-                    values.push(InsertValue::Expr(binder.bind_expr(&expr, &mut names)?));
-                }
-                rows.push(values);
+                rows.push(template.bind_row(row, first, text, ctx, &mut binder)?);
             }
-            Ok(())
-        });
-        bound.ok().map(|()| Arc::new(plan))
+            Ok::<_, Error>(rows)
+        };
+        ctx.eval.interruptible(bind_rows).ok().map(Some)
+    }
+}
+
+impl RowTemplate {
+    /// Binds the row at a position of `text`. `first` is the bound template, whose values without literals are
+    /// the same in all rows. The `binder` is created by the first value that needs it.
+    fn bind_row<'a>(
+        &self,
+        row: usize,
+        first: &[InsertValue],
+        text: ShapedText<'_>,
+        ctx: BindContext<'a>,
+        binder: &mut Option<Box<Binder<'a>>>,
+    ) -> Result<Vec<InsertValue>> {
+        let allows_plain = ctx.allows(FastPath::PlainLiterals);
+        let skipped = row * self.literal_count;
+        let mut values = Vec::with_capacity(first.len());
+        for (index, bound) in first.iter().enumerate() {
+            let Some(value) =
+                self.values.get(index).filter(|value| position(value).is_some() || has_input(value))
+            else {
+                values.push(bound.clone());
+                continue;
+            };
+            let plain =
+                position(value).filter(|_| allows_plain).and_then(|LiteralPosition { element, .. }| {
+                    plain_literals::bind(text, self.argument, skipped + usize::from(element), ctx.eval)
+                });
+            if let Some(literal) = plain {
+                values.push(InsertValue::Expr(literal));
+                continue;
+            }
+            let expr = text.instantiate(value, skipped);
+            let expr = expr.ok_or_else(|| Error::internal("a row does not match its template"))?;
+            let chain = Rc::new(ScopeChain::default());
+            let mut names = ExprScope::new(&chain, Clause::Values);
+            let binder = binder.get_or_insert_with(|| Box::new(Binder::new(ctx, 0)));
+            values.push(InsertValue::Expr(binder.nested(|binder| binder.bind_expr(&expr, &mut names))?));
+        }
+        Ok(values)
     }
 }
