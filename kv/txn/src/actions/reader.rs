@@ -25,7 +25,8 @@ fn page_bytes_max() -> usize {
     if in_unit_tests!() { 1 << 10 } else { 2 << 20 }
 }
 
-/// Number of locks that are added to a page between two checks of its size.
+/// Number of locks that are added to a page between two checks of its size, and of in-memory locks that a
+/// limited search examines at a time.
 fn page_step_locks() -> usize {
     if in_unit_tests!() { 1 } else { 512 }
 }
@@ -181,6 +182,31 @@ impl CommandReader {
     ///
     /// Fails if storage cannot be read or a lock record is corrupt.
     pub fn find_locks(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        limit: usize,
+        filter: impl Fn(&Lock) -> bool,
+    ) -> Result<Vec<(Key, FoundLock)>> {
+        if limit == 0 {
+            return self.merge_locks(start, end, limit, &filter);
+        }
+        // Both tables advance together. Otherwise the one without matching locks would be read to its end
+        // for each page of the other, and the work for a region would be quadratic.
+        let mut locks = Vec::new();
+        let mut rest = Some(start.to_vec());
+        while locks.len() < limit
+            && let Some(start) = rest.take()
+        {
+            rest = self.memory.nth_key(&start, end, page_step_locks());
+            let step_end = rest.as_deref().unwrap_or(end);
+            locks.extend(self.merge_locks(&start, step_end, limit - locks.len(), &filter)?);
+        }
+        Ok(locks)
+    }
+
+    /// Like [`CommandReader::find_locks`], but reads one table after the other.
+    fn merge_locks(
         &self,
         start: &[u8],
         end: &[u8],

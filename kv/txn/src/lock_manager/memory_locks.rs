@@ -541,6 +541,13 @@ impl RegionView {
         }
     }
 
+    /// Returns the locked key in `[start, end)` that follows the first `skipped` ones. The keys are encoded,
+    /// and an empty end means unbounded.
+    #[must_use]
+    pub fn nth_key(&self, start: &[u8], end: &[u8], skipped: usize) -> Option<Vec<u8>> {
+        self.with_locks(|locks| Some(locks.range::<[u8], _>(bounds(start, end)).nth(skipped)?.0.to_vec()))?
+    }
+
     /// Returns the locks in `[start, end)` (encoded keys; an empty end means unbounded) that pass `filter`,
     /// in key order. Stops after the key with which it has `limit` locks (0 means no limit).
     #[must_use]
