@@ -4,7 +4,6 @@ use std::ops::{Deref, DerefMut};
 
 use rutile_kv_engine::{Cf, IterOptions, in_unit_tests};
 use rutile_proto::ids::Timestamp;
-use smallvec::SmallVec;
 
 use crate::error::Result;
 use crate::lock_manager::lock_wait::LockWaitQueues;
@@ -152,9 +151,9 @@ impl CommandReader {
     /// # Errors
     ///
     /// Fails if storage cannot be read or the lock record is corrupt.
-    pub fn locks(&self, key: &Key) -> Result<SmallVec<[FoundLock; 1]>> {
+    pub fn locks(&self, key: &Key) -> Result<Vec<FoundLock>> {
         let in_memory = self.memory.get(key.encoded());
-        let mut locks: SmallVec<[FoundLock; 1]> =
+        let mut locks: Vec<FoundLock> =
             in_memory.into_iter().map(|lock| FoundLock { lock, in_memory: true }).collect();
         if locks.first().is_none_or(|found| found.lock.shared) {
             let stored = self.mvcc.load_locks(key)?;

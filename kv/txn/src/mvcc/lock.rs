@@ -11,7 +11,6 @@ use bytes::Bytes;
 use rutile_proto::codec::{self, CodecError};
 use rutile_proto::ids::{GrantId, LeaseId, Timestamp};
 use rutile_proto::kvrpcpb::{LockInfo, Op};
-use smallvec::{SmallVec, smallvec};
 
 use super::inline_value;
 use super::varint::{decode_compact_bytes, decode_u8, decode_var_u64, encode_compact_bytes, encode_var_u64};
@@ -29,7 +28,7 @@ const TAG_PREPARED: u8 = b'X';
 const SHARED: u8 = b'H';
 
 /// The locks on one key: a single exclusive lock, or shared locks of different transactions.
-pub type KeyLocks = SmallVec<[Lock; 1]>;
+pub type KeyLocks = Vec<Lock>;
 
 /// The kind of write that a lock becomes when it is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -302,7 +301,7 @@ pub fn locks_to_bytes(locks: &[Lock]) -> Vec<u8> {
 /// Fails if any lock record is malformed.
 pub fn parse_locks(stored: &[u8]) -> Result<KeyLocks, CodecError> {
     let Some((&SHARED, mut shared)) = stored.split_first() else {
-        return Ok(smallvec![Lock::parse(stored)?]);
+        return Ok(vec![Lock::parse(stored)?]);
     };
     let mut locks = KeyLocks::new();
     while !shared.is_empty() {
