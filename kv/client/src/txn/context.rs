@@ -25,13 +25,14 @@ pub(crate) struct TxnContext {
     read_indexes: OnceLock<Option<Arc<ReadIndexes>>>,
     /// Whether the cluster had range locks when the transaction first needed to know.
     uses_range_locks: OnceLock<bool>,
-    state: Mutex<TxnState>,
+    /// It is boxed, because the end of the transaction moves it.
+    state: Mutex<Box<TxnState>>,
     timestamps: TxnTimestamps,
 }
 
 impl TxnContext {
     pub(super) fn new(core: Arc<TxnCore>, mut options: TxnOptions) -> Self {
-        let mut state = TxnState::default();
+        let mut state = Box::<TxnState>::default();
         if let Some(config) = &mut options.spill
             && let Some(budget) = &options.memory_budget
         {
@@ -69,7 +70,7 @@ impl TxnContext {
     }
 
     /// Locks the state. The guard must not be held across an `await`.
-    pub(super) fn state(&self) -> MutexGuard<'_, TxnState> {
+    pub(super) fn state(&self) -> MutexGuard<'_, Box<TxnState>> {
         self.state.lock()
     }
 
@@ -208,7 +209,7 @@ impl TxnContext {
     }
 
     /// Ends the transaction and takes its state. A large transaction reports `phase` from now on.
-    pub(super) fn end(&self, phase: TxnPhase) -> Result<TxnState> {
+    pub(super) fn end(&self, phase: TxnPhase) -> Result<Box<TxnState>> {
         self.state.lock().end(phase)
     }
 }
@@ -219,7 +220,7 @@ impl Drop for TxnContext {
             return;
         }
         let Some(start) = self.timestamps.try_start() else { return };
-        let Ok(TxnState { locks, .. }) = self.end(TxnPhase::RollingBack) else { return };
+        let Ok(locks) = self.end(TxnPhase::RollingBack).map(|state| state.locks) else { return };
         let has_no_locks = locks.is_empty() && locks.uncertain.is_empty();
         if has_no_locks || tokio::runtime::Handle::try_current().is_err() {
             return;

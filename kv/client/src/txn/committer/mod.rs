@@ -147,7 +147,7 @@ impl PrewriteResult {
 /// no writes.
 pub(super) async fn commit(
     txn: &TxnContext,
-    mut state: TxnState,
+    mut state: Box<TxnState>,
     gate: Option<Arc<dyn CommitGate>>,
 ) -> Result<Option<Timestamp>> {
     let is_pessimistic = txn.mode() == TxnMode::Pessimistic;

@@ -129,13 +129,15 @@ impl TxnState {
 
     /// Charges the current memory usage, and returns whether to spill.
     pub fn update_charge(&mut self, config: &SpillConfig) -> bool {
-        let memory_bytes = self.memory_bytes();
         let mut spillable_bytes = self.memtable_bytes();
-        if self.spill.job_runners.strong_count() == 0 {
-            // No job is running, so any unwritten runs are left over from jobs that have failed or were
+        let mut memory_bytes = spillable_bytes + self.locks.range_bytes();
+        for runs in self.runs() {
+            memory_bytes += runs.memory_bytes();
+            // If no job is running, any unwritten runs are left over from jobs that have failed or were
             // cancelled.
-            spillable_bytes +=
-                self.runs().into_iter().map(|runs| runs.unwritten_bytes(config)).sum::<usize>();
+            if self.spill.job_runners.strong_count() == 0 {
+                spillable_bytes += runs.unwritten_bytes(config);
+            }
         }
         self.spill.charge.update(config, memory_bytes, spillable_bytes)
     }

@@ -67,12 +67,15 @@ impl TxnState {
     /// # Errors
     ///
     /// Fails with `TransactionEnded` if the transaction has already ended.
-    pub fn end(&mut self, phase: TxnPhase) -> Result<TxnState> {
+    pub fn end(self: &mut Box<Self>, phase: TxnPhase) -> Result<Box<TxnState>> {
         if self.ended {
             return Err(Error::TransactionEnded);
         }
         let spill = self.share_progress(phase);
-        Ok(std::mem::replace(self, TxnState { ended: true, spill, ..TxnState::default() }))
+        let mut empty = Box::<TxnState>::default();
+        empty.ended = true;
+        empty.spill = spill;
+        Ok(std::mem::replace(self, empty))
     }
 
     /// Undoes the writes made after `savepoint`. The locks stay held.
