@@ -172,27 +172,58 @@ async fn late_lock_request_does_not_roll_back_a_secondary_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn range_lock_passes_the_locks_of_a_large_commit_only_once() {
+async fn range_lock_passes_the_locks_of_a_large_commit() {
+    write_under_a_range_lock_after_a_large_commit(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn range_lock_that_has_passed_committed_locks_can_be_prepared() {
+    write_under_a_range_lock_after_a_large_commit(true).await;
+}
+
+async fn write_under_a_range_lock_after_a_large_commit(prepares: bool) {
     let playground = playground(|_| ()).await;
     let (transport, client) = HoldingTransport::connect(&playground).await;
     let spill = Some(SpillConfig { chunk_keys: 500, ..SpillConfig::tiny() });
+    // The next transaction has started first, so only the range lock orders it after the large one.
+    let next = client.begin(TxnOptions { spill, ..pessimistic() }).await.unwrap();
     let large = client.begin(TxnOptions { spill, ..optimistic() }).await.unwrap();
     for i in 0..1000 {
         large.put(key("large", i), "new").unwrap();
     }
     large.spill().await.unwrap();
     let background = transport.hold_next(|request| matches!(request, StoreRequest::ResolveLock(_)));
-    large.commit().await.unwrap();
+    let large_commit_ts = large.commit().await.unwrap();
     let stalled = background.await.unwrap();
     assert!(matches!(&stalled.request, StoreRequest::ResolveLock(request) if request.keys.is_empty()));
 
-    let next = client.begin(pessimistic()).await.unwrap();
-    assert!(next.locker().try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
-    // A scan that began at the same key again would step through the tombstones of all locks resolved so far.
-    let starts = transport.blocked_scans.lock().unwrap().clone();
-    assert!((3..16).contains(&starts.len()) && starts.is_sorted_by(|a, b| a < b), "{starts:?}");
-    next.rollback().await.unwrap();
-    assert_eq!(read(&client, &key("large", 999)).await.as_deref(), Some("new"));
+    let range = KeyRange::prefix(b"large");
+    assert!(next.locker().try_lock_ranges(vec![range.clone()], false).await.unwrap());
+    assert_eq!(transport.blocked_scans.lock().unwrap().len(), 1);
+    // A row that exists only as a committed lock is protected like any other.
+    let rival = client.begin(pessimistic()).await.unwrap();
+    let no_wait = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
+    assert!(rival.locker().lock_keys(vec![key("large", 998)], no_wait).await.is_err());
+    let last_row = KeyRange::point(&key("large", 999));
+    assert!(!rival.locker().try_lock_ranges(vec![last_row], false).await.unwrap());
+    rival.rollback().await.unwrap();
+
+    // The first write gets a key lock. The second follows a spill, and has only the range lock.
+    for row in [300, 700] {
+        next.overwrite(key("large", row), Some("newer".into())).unwrap();
+        next.locker().lock_writes(LockWait::NoWait).await.unwrap();
+        next.spill().await.unwrap();
+    }
+    if prepares {
+        let prepared = next.prepare(b"primary").await.unwrap().0.unwrap();
+        prepared.make_permanent().await.unwrap();
+        prepared.commit(client.timestamp().await.unwrap()).await.unwrap();
+    } else {
+        assert!(next.commit().await.unwrap() > large_commit_ts);
+    }
+    for (row, value) in [(299, "new"), (300, "newer"), (700, "newer"), (999, "new")] {
+        assert_eq!(read(&client, &key("large", row)).await.as_deref(), Some(value));
+    }
     playground.shutdown().await;
 }
 

@@ -40,7 +40,7 @@ use crate::txn::lock_owner::{LockOwner, LockSet};
 use crate::txn::membuffer::TakenWrites;
 use crate::txn::mutations::{LargeWrites, TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
-use crate::txn::resolver::resolve_request;
+use crate::txn::resolver::{ResolveScope, resolve_request};
 use crate::txn::state::{TxnPhase, TxnState};
 use crate::txn::{PrivateKeys, Snapshot, TxnCore, TxnMode};
 
@@ -241,15 +241,17 @@ impl PreparedTransaction {
         let unused = state.locks.uncertain.keys.iter().filter(|key| state.locks.get(key).is_none());
         let unused = LockSet { keys: unused.cloned().collect(), ranges: Vec::new() };
         self.owner.release(unused).await?;
-        self.primary_grant = self.lock_durably(vec![self.primary_mutation()], &|_| GrantId::UNSET).await?;
+        self.primary_grant =
+            self.lock_durably(vec![self.primary_mutation()], &|_| GrantId::UNSET, &[]).await?;
+        let passed_txns = &state.locks.passed_txns;
         // A lock that leads to a key with another primary counts as stale, so the old primary is moved last.
         let mut last: Vec<Mutation> = Vec::new();
         for index in 0..self.parts.len {
             let mut mutations = self.parts.mutations(index).await?;
             last.extend(mutations.extract_if(.., |mutation| state.locks.primary() == Some(&mutation.key)));
-            self.lock_durably(mutations, &|key| state.locks.grant(key)).await?;
+            self.lock_durably(mutations, &|key| state.locks.grant(key), passed_txns).await?;
         }
-        self.lock_durably(last, &|key| state.locks.grant(key)).await?;
+        self.lock_durably(last, &|key| state.locks.grant(key), passed_txns).await?;
         let reads = ReadValidator::new(&self.owner.core, self.owner.start_ts, state.locks.unlocked_ranges());
         state.check_spill()?;
         match reads {
@@ -268,11 +270,13 @@ impl PreparedTransaction {
     }
 
     /// Takes replicated locks, each of which must still have the grant that `held` returns for its key.
-    /// Returns the grant of the last lock.
+    /// Returns the grant of the last lock. The committed locks of `passed_txns` may remain under the range locks,
+    /// and are resolved.
     async fn lock_durably(
         &self,
         mutations: Vec<Mutation>,
         held: &(dyn Fn(&[u8]) -> GrantId + Sync),
+        passed_txns: &[u64],
     ) -> Result<GrantId> {
         let cluster = &self.owner.core.cluster;
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
@@ -289,7 +293,14 @@ impl PreparedTransaction {
                 return Err(from_key_error(self.owner.start_ts, *error));
             }
             if let Some(blocker) = response.blocked_by {
-                return Err(Error::LockLost { key: blocker.key });
+                if !passed_txns.contains(&blocker.lock_version) {
+                    return Err(Error::LockLost { key: blocker.key });
+                }
+                // The following keys probably have such locks too.
+                let resolver = &self.owner.core.resolver;
+                resolver
+                    .resolve(vec![*blocker], Timestamp::ZERO, ResolveScope::Regions, &mut backoff)
+                    .await?;
             }
             let mut locked = batch.iter().zip(&response.entries);
             if let Some((inserted, _)) =
@@ -405,7 +416,7 @@ impl PreparedTransaction {
             return Err(Error::LockLost { key: self.primary.clone() });
         }
         // Had the primary lock been lost for a while, the locks that refer to it might have been removed.
-        self.lock_durably(vec![self.primary_mutation()], &|_| self.primary_grant).await?;
+        self.lock_durably(vec![self.primary_mutation()], &|_| self.primary_grant, &[]).await?;
         self.owner.renew(self.ranges.clone(), ENDLESS_TTL_MS).await?;
         let granted = self.ranges.iter().filter(|lock| lock.grant() != GrantId::UNSET);
         self.owner.validate(granted.cloned().collect(), Timestamp::ZERO).await

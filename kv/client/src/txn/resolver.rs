@@ -213,6 +213,16 @@ impl LockResolver {
         }
     }
 
+    /// Returns whether the transaction of a lock has committed, without resolving the lock.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`LockResolver::resolve`] does.
+    pub async fn has_committed(&self, lock: &LockInfo) -> Result<bool> {
+        let status = self.txn_status(lock, Timestamp::ZERO, &mut Backoff::new(Backoff::WRITE_MS)).await?;
+        Ok(matches!(status, TxnStatus::Committed(_)))
+    }
+
     /// Like [`LockResolver::resolve`] for a reader that can read through locks, and so need not wait until
     /// they are resolved.
     ///

@@ -638,9 +638,19 @@ impl RunningTxn<'_> {
     async fn update_range(&mut self, wait: LockWait) -> Result<()> {
         let start = self.random(0..ROWS - 5);
         let rows = start..start + 6;
-        let is_whole = self.txn.locker().try_lock_ranges(vec![KeySpace::Rows.range(&rows)], false).await?;
+        let range = KeySpace::Rows.range(&rows);
+        let is_whole = self.txn.locker().try_lock_ranges(vec![range.clone()], false).await?;
         self.log(&format!("update rows {rows:?}, locked as a whole {is_whole}"));
-        self.lock_range(rows.clone(), false, wait).await?;
+        let is_unwritten = |row| self.txn.buffered_write(&KeySpace::Rows.key(row)).is_none();
+        if is_whole && rows.clone().all(is_unwritten) {
+            // As the coprocessor does, this reads through the committed locks that the range lock has passed.
+            let view = self.txn.view(self.session.client.timestamp().await?).read_from(ReadFrom::Leader);
+            let pairs = view.scan(range, ScanOptions::default()).collect().await?;
+            let pairs: Vec<_> = pairs.into_iter().map(|pair| (pair.key, pair.value)).collect();
+            self.observe_locking_scan(KeySpace::Rows, &rows, &pairs, false);
+        } else {
+            self.lock_range(rows.clone(), false, wait).await?;
+        }
         let exists = |row: &Row| self.known.get(row).is_some_and(|list| !list.is_empty());
         let rows: Vec<Row> = rows.filter(exists).take(3).collect();
         for row in rows {

@@ -233,6 +233,11 @@ async fn serve(
     if is_served_with_read_index(&request, &response) {
         network.count(&format!("{name} with a read index"));
     }
+    if let StoreRequest::LockRead(request) = &request
+        && request.scan.as_ref().is_some_and(|scan| !scan.committed_txns.is_empty())
+    {
+        network.count("range lock over committed locks");
+    }
     let source = format!("{name} {id} at {}", network.elapsed_ms());
     network.outcomes.lock().observe_response(&request, &response, network.pd.safe_point(), &source);
     if let Some(branch) = RecoveryBranch::of(&request, &response) {

@@ -32,7 +32,7 @@ fn locked_keys_max() -> usize {
 
 /// The parameters of a locking scan.
 #[derive(Debug, Clone, Copy)]
-pub struct ScanProps {
+pub struct ScanProps<'a> {
     pub start_ts: Timestamp,
     pub reverse: bool,
     pub shared: bool,
@@ -41,6 +41,8 @@ pub struct ScanProps {
     pub bytes_max: usize,
     pub key_only: bool,
     pub on_conflict: OnConflict,
+    /// The start timestamps of committed transactions, whose locks a scan without entries may pass.
+    pub committed_txns: &'a [u64],
 }
 
 /// The leading rows of a range.
@@ -66,7 +68,7 @@ pub struct ScanOutcome {
     pub newest_ts: Timestamp,
 }
 
-impl ScanProps {
+impl ScanProps<'_> {
     /// Splits a raw range next to `key` into the part that is scanned first and the rest.
     #[must_use]
     pub fn split(&self, range: &KeySpan, key: &Bytes, inclusive: bool) -> (Option<KeySpan>, Option<KeySpan>) {
@@ -88,14 +90,14 @@ impl ScanProps {
 
 impl ScanOutcome {
     /// Marks the range up to `key` as processed, and returns that part.
-    fn advance(&mut self, props: &ScanProps, key: &Bytes, inclusive: bool) -> Option<KeySpan> {
+    fn advance(&mut self, props: &ScanProps<'_>, key: &Bytes, inclusive: bool) -> Option<KeySpan> {
         let (passed, rest) = props.split(self.rest.as_ref()?, key, inclusive);
         self.rest = rest;
         passed
     }
 
     /// Locks the unprocessed range up to `key`.
-    fn lock_to(&mut self, props: &ScanProps, key: &Bytes, inclusive: bool) {
+    fn lock_to(&mut self, props: &ScanProps<'_>, key: &Bytes, inclusive: bool) {
         let passed = self.advance(props, key, inclusive);
         self.locked.extend(passed);
     }
@@ -113,7 +115,7 @@ impl ScanOutcome {
 /// # Errors
 ///
 /// Fails if storage cannot be read.
-pub fn read_page(reader: &CommandReader, props: &ScanProps, range: &KeySpan) -> Result<Page> {
+pub fn read_page(reader: &CommandReader, props: &ScanProps<'_>, range: &KeySpan) -> Result<Page> {
     let KeySpan { start, end } = range.encoded();
     let (snapshot, newest_ts) = reader.snapshot().skipping_empty_ranges(&start, &end, Timestamp::MAX);
     let mut scanner = NewestScanner::new(&snapshot, &start, &end, props.reverse)?;
@@ -140,7 +142,7 @@ pub fn read_page(reader: &CommandReader, props: &ScanProps, range: &KeySpan) -> 
 }
 
 /// Like [`read_page`], but tries the version cache first. The caller must hold a range latch on `range`.
-fn read_latched_page(reader: &mut CommandReader, props: &ScanProps, range: &KeySpan) -> Result<Page> {
+fn read_latched_page(reader: &mut CommandReader, props: &ScanProps<'_>, range: &KeySpan) -> Result<Page> {
     if props.reverse {
         return read_page(reader, props, range);
     }
@@ -173,7 +175,7 @@ fn read_latched_page(reader: &mut CommandReader, props: &ScanProps, range: &KeyS
 /// Fails if storage cannot be read.
 pub fn lock_scan(
     reader: &mut CommandReader,
-    props: &ScanProps,
+    props: &ScanProps<'_>,
     range: &KeySpan,
     latched_last: Option<Bytes>,
     place: Option<&WaitHandle>,
@@ -187,7 +189,10 @@ pub fn lock_scan(
         Page::default()
     };
     let mut last = page.last.or(latched_last);
-    let contended = contended_keys(reader, props, range, &mut last)?;
+    // A committed lock may hold a row that has no version yet. It is passed only if that row is neither
+    // returned nor decides whether two range locks conflict.
+    let passed_txns = if props.limit > 0 || meets_ranges { &[] } else { props.committed_txns };
+    let contended = contended_keys(reader, props, range, passed_txns, &mut last)?;
     let extent = props.through(range, last.as_ref());
 
     let mut outcome =
@@ -253,19 +258,28 @@ pub fn lock_scan(
 }
 
 /// Returns the keys up to `last` that have waiters or possibly conflicting key locks, in scan order. If there
-/// are too many, `last` is moved to the last one returned.
+/// are too many of those or of other locks, `last` is moved to the last key that was examined.
 fn contended_keys(
     reader: &CommandReader,
-    props: &ScanProps,
+    props: &ScanProps<'_>,
     range: &KeySpan,
+    passed_txns: &[u64],
     last: &mut Option<Bytes>,
 ) -> Result<Vec<Key>> {
     let extent = props.through(range, last.as_ref()).encoded();
-    let may_block = |lock: &Lock| lock.start_ts != props.start_ts && !(lock.shared && props.shared);
-    let mut keys = reader.locked_keys(&extent, props.reverse, locked_keys_max(), may_block)?;
+    let may_block = |lock: &Lock| {
+        lock.start_ts != props.start_ts
+            && !(lock.shared && props.shared)
+            && !passed_txns.contains(&lock.start_ts.0)
+    };
+    let (mut keys, examined_to) = reader.locked_keys(&extent, props.reverse, locked_keys_max(), may_block)?;
     keys.extend(reader.waiters().keys_in(&extent));
     keys.sort_unstable_by(|a, b| props.order(a, b));
     keys.dedup();
+    if let Some(end) = examined_to {
+        keys.retain(|key| props.order(key, &end).is_le());
+        *last = Some(end.raw().clone());
+    }
     if keys.len() >= locked_keys_max() {
         keys.truncate(locked_keys_max());
         *last = keys.last().map(|key| key.raw().clone());

@@ -14,7 +14,7 @@ use crate::mvcc::lock::{Lock, parse_locks};
 use crate::mvcc::reader::MvccReader;
 use crate::mvcc::write::WriteType;
 
-/// Number of locks that a command for a whole region reads at a time.
+/// Number of locks that a command for a whole region reads at a time, and that a locking scan passes.
 fn page_locks_max() -> usize {
     if in_unit_tests!() { 2 } else { 8192 }
 }
@@ -88,7 +88,8 @@ impl CommandReader {
     }
 
     /// Returns keys of an encoded span that have a lock which passes `filter`: the first `limit` in the given
-    /// direction from memory, followed by the first `limit` from storage.
+    /// direction from memory, followed by the first `limit` from storage. If it gives up because storage has
+    /// too many other locks, it also returns the last key that it has examined there.
     ///
     /// # Errors
     ///
@@ -99,7 +100,7 @@ impl CommandReader {
         reverse: bool,
         limit: usize,
         filter: impl Fn(&Lock) -> bool,
-    ) -> crate::mvcc::Result<Vec<Key>> {
+    ) -> crate::mvcc::Result<(Vec<Key>, Option<Key>)> {
         let mut keys = Vec::new();
         for encoded in self.memory.locked_keys(span, reverse, limit, &filter) {
             keys.push(Key::from_encoded(&encoded)?);
@@ -111,13 +112,19 @@ impl CommandReader {
             self.mvcc.snapshot().skipping_empty_ranges(&span.start, &span.end, Timestamp::MAX);
         let mut cursor = snapshot.iter(Cf::Lock, bounds);
         let mut valid = if reverse { cursor.seek_to_last()? } else { cursor.seek_to_first()? };
+        let mut passed = 0;
         while valid && keys.len() < len_max {
             if parse_locks(cursor.value())?.iter().any(&filter) {
                 keys.push(Key::from_encoded(cursor.key())?);
+            } else {
+                passed += 1;
+                if passed == page_locks_max() {
+                    return Ok((keys, Some(Key::from_encoded(cursor.key())?)));
+                }
             }
             valid = if reverse { cursor.prev()? } else { cursor.next()? };
         }
-        Ok(keys)
+        Ok((keys, None))
     }
 
     /// Finds the keys of a raw span that have locks or waiters, with one pass over each lock table, for
@@ -132,7 +139,7 @@ impl CommandReader {
         if self.memory.ranges_may_block(start_ts, &encoded, false) {
             return Ok(());
         }
-        let mut keys = self.locked_keys(&encoded, false, CONTENDED_KEYS_MAX, |_| true)?;
+        let (mut keys, _) = self.locked_keys(&encoded, false, CONTENDED_KEYS_MAX, |_| true)?;
         keys.extend(self.waiters.keys_in(&encoded));
         if keys.len() < CONTENDED_KEYS_MAX {
             self.contended = Some(Box::new((span.clone(), keys)));

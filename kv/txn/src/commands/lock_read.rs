@@ -112,7 +112,7 @@ impl<'a> LockRead<'a> {
             || self.rest.as_ref().is_some_and(|rest| rest.contains(key))
     }
 
-    fn scan_props(&self, scan: &Scan) -> ScanProps {
+    fn scan_props<'s>(&self, scan: &'s Scan) -> ScanProps<'s> {
         ScanProps {
             start_ts: self.start_ts,
             reverse: scan.reverse,
@@ -121,6 +121,7 @@ impl<'a> LockRead<'a> {
             bytes_max: bytes_max(self.req.max_bytes),
             key_only: self.req.key_only || scan.limit == 0,
             on_conflict: self.req.on_conflict(),
+            committed_txns: &scan.committed_txns,
         }
     }
 

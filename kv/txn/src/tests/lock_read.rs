@@ -292,6 +292,64 @@ async fn scan_pages_through_many_versions_deletions_and_locks() {
 }
 
 #[tokio::test]
+async fn range_lock_passes_committed_locks_unless_their_rows_matter() {
+    let s = TxnHarness::with_rows(&["a", "b"]).await;
+    let writes = ["a", "b", "c", "d", "e"].map(|key| put(key, "2")).to_vec();
+    s.prewrite(prewrite_request(10, writes)).await.unwrap();
+    s.commit(10, 15, &["a"]).await.unwrap();
+    let passing = |start_ts, start: &str, limit| {
+        scan_with(start_ts, start, "", |scan| (scan.limit, scan.committed_txns) = (limit, vec![10]))
+    };
+    assert_eq!(s.blocker(scan_with(20, "b", "", |scan| scan.limit = 0)).await, Some(10));
+    assert_eq!(s.blocker(passing(20, "b", 1)).await, Some(10), "the entry would be outdated");
+
+    // Each request passes a limited number of locks.
+    let mut pages = 0;
+    let mut start = Some(b("b"));
+    while let Some(key) = start {
+        start = s.grant(passing(20, std::str::from_utf8(&key).unwrap(), 0)).await.resume_key;
+        pages += 1;
+    }
+    assert!(pages > 1);
+    assert_eq!(s.blocker(exclusive(30, &["x"])).await, Some(20));
+
+    // The inserted row has no version yet, but two exclusive range locks on it would conflict.
+    assert_eq!(s.blocker(passing(30, "d", 0)).await, Some(10));
+    s.commit(10, 15, &["b", "c", "d", "e"]).await.unwrap();
+    assert_eq!(s.blocker(passing(30, "d", 0)).await, Some(20));
+}
+
+#[tokio::test]
+async fn paging_through_a_transaction_examines_the_locks_of_others_a_bounded_number_of_times() {
+    const KEYS: usize = 40;
+    for (stored_prefix, memory_prefix) in [("a", "b"), ("b", "a")] {
+        let s = TxnHarness::new();
+        let writes = (0..KEYS).map(|i| put(&format!("{stored_prefix}{i:02}"), "1")).collect();
+        s.prewrite(prewrite_request(10, writes)).await.unwrap();
+        for i in 0..KEYS {
+            s.grant(exclusive(20, &[&format!("{memory_prefix}{i:02}")])).await;
+        }
+        let reader = s.scheduler.unlatched_reader(&Context::default()).await.unwrap();
+        for start_ts in [Timestamp(10), Timestamp(20)] {
+            let examined = std::cell::Cell::new(0);
+            let mut found = 0;
+            let mut rest = Some(Vec::new());
+            while let Some(start) = rest {
+                let page = reader.lock_page(&start, |lock| {
+                    examined.set(examined.get() + 1);
+                    lock.start_ts == start_ts
+                });
+                let page = page.unwrap();
+                found += page.locks.len();
+                rest = page.rest;
+            }
+            assert_eq!(found, KEYS);
+            assert!(examined.get() <= 4 * KEYS, "{} locks were examined", examined.get());
+        }
+    }
+}
+
+#[tokio::test]
 async fn skipping_scan_locks_neither_the_key_nor_the_gap_before_it() {
     let s = TxnHarness::with_rows(&["b", "d", "f"]).await;
     s.grant(exclusive(10, &["d", "x"])).await;

@@ -84,13 +84,13 @@ async fn statements_resolve_few_locks_of_a_large_transaction() -> Result<()> {
     let remaining = store.kv_scan_lock(scan.clone()).await?.into_inner().locks.len();
     ensure!(remaining > ROWS, "only {remaining} locks remain");
 
-    // A scan that locks the rest of the table at once resolves those locks in steps, and leaves no row out.
+    // A scan that locks the rest of the table at once reads through those locks, and leaves no row out.
     conn.query_drop("BEGIN").await?;
     let locked: Vec<String> = conn.query("SELECT note FROM t WHERE note = 'changed' FOR UPDATE").await?;
     ensure!(locked.len() == 200);
-    // The index entries precede the rows, and no locking read has met their locks.
+    // No locking read has met the locks of the index entries. Only the first pages have resolved those of rows.
     let remaining = store.kv_scan_lock(scan).await?.into_inner().locks.len();
-    ensure!((1..=ROWS).contains(&remaining), "{remaining} locks remain");
+    ensure!(remaining > ROWS, "only {remaining} locks remain");
     let mut other = db.connect("s").await?;
     let free: Vec<String> = other.query("SELECT note FROM t FOR UPDATE SKIP LOCKED").await?;
     ensure!(free.is_empty(), "{} rows are not locked", free.len());

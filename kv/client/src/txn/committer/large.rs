@@ -257,6 +257,7 @@ impl Committer {
             range_locks: Vec::new(),
             uncertain_locks: LockSet::default(),
             pending_versions: Vec::new(),
+            passed_txns: self.passed_txns.clone(),
             early_read: None,
             reads: None,
             gate: self.gate.clone(),

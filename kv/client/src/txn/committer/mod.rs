@@ -114,6 +114,8 @@ struct Committer {
     disk_full_opt: DiskFullOpt,
     /// Versions of written keys that were read before they were durable.
     pending_versions: Vec<PendingVersion>,
+    /// The start timestamps of the committed transactions whose locks may remain under the range locks.
+    passed_txns: Vec<u64>,
     /// The version that was read before there was a start timestamp, which the prewrite must check.
     early_read: Option<ReadVersion>,
     /// Validation of the ranges that were scanned without range locks.
@@ -241,6 +243,7 @@ impl Committer {
             lock_wait_ms: txn.options().lock_wait_ms.unwrap_or(Backoff::WRITE_MS),
             disk_full_opt: disk_full_opt(txn.options()),
             pending_versions: state.owed.pending_versions.clone(),
+            passed_txns: state.locks.passed_txns.clone(),
             early_read: state.owed.early_read.clone(),
             reads,
             gate,
@@ -627,7 +630,11 @@ impl Committer {
         let mut duplicate = None;
         for error in errors {
             match error.locked {
-                Some(lock) if on_lock == OnLock::LockLost => return Err(Error::LockLost { key: lock.key }),
+                Some(lock)
+                    if on_lock == OnLock::LockLost && !self.passed_txns.contains(&lock.lock_version) =>
+                {
+                    return Err(Error::LockLost { key: lock.key });
+                }
                 Some(lock) => locks.push(lock),
                 // A duplicate is reported only once no locks remain, because the owner of a lock may still
                 // change which key is the duplicate.

@@ -103,6 +103,7 @@ pub(super) enum OnLock {
     /// Like `Conflict`, for a pessimistic prewrite. A duplicate key also counts as a conflict.
     DeferredConflict,
     /// The prewrite fails with `LockLost`, because a range lock should have kept the other transaction out.
+    /// A committed lock that the range lock has passed is resolved instead.
     LockLost,
 }
 

@@ -19,7 +19,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 
 use super::Locker;
-use super::scanner::try_lock_range;
+use super::scanner::{CommittedLocks, try_lock_range};
 use crate::error::{Error, Result};
 use crate::txn::lock_owner::PARALLEL_REQUESTS;
 use crate::txn::spilling;
@@ -94,9 +94,9 @@ impl Locker {
             let mut merged = Vec::<RangeSlot>::new();
             let mut replaced = Vec::<RangeSlot>::new();
             for groups in groups.chunks(PARALLEL_REQUESTS) {
-                let calls = groups
-                    .iter()
-                    .map(|group| try_lock_range(self, &owner, group.range.clone(), group.shared));
+                let calls = groups.iter().map(|group| {
+                    try_lock_range(self, &owner, group.range.clone(), group.shared, CommittedLocks::Resolve)
+                });
                 let results = futures::future::join_all(calls).await;
                 let mut incomplete: Vec<RangeSlot> = Vec::new();
                 for (group, result) in groups.iter().zip(results) {

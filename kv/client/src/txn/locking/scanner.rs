@@ -679,7 +679,9 @@ pub(super) fn try_lock_ranges(
         let owner = locker.begin_locking().await?;
         let mut slots = Vec::new();
         for ranges in ranges.chunks(PARALLEL_REQUESTS) {
-            let calls = ranges.iter().map(|range| try_lock_range(locker, &owner, range.clone(), shared));
+            let calls = ranges
+                .iter()
+                .map(|range| try_lock_range(locker, &owner, range.clone(), shared, CommittedLocks::Pass));
             let mut is_complete = true;
             for result in futures::future::join_all(calls).await {
                 let (range_slots, is_locked) = result?;
@@ -698,14 +700,28 @@ pub(super) fn try_lock_ranges(
     })
 }
 
+/// How a range lock treats the locks that a large transaction has left after its commit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CommittedLocks {
+    /// They are turned into versions first, which costs as much as writing their rows.
+    Resolve,
+    /// They stay. The caller reads the range at a new timestamp, and thereby through them. Only a key that it
+    /// then locks or writes has its lock resolved.
+    ///
+    /// Invariant: this transaction commits after those whose locks it has passed, because its `for_update_ts`
+    /// is taken from PD after their commit was seen.
+    Pass,
+}
+
 /// Locks a range up to the first conflict. Returns the locked parts, and whether they are the whole range.
 pub(super) async fn try_lock_range(
     locker: &Locker,
     owner: &LockOwner,
     range: KeyRange,
     shared: bool,
+    committed_locks: CommittedLocks,
 ) -> Result<(Vec<RangeSlot>, bool)> {
-    let request = RangeRequest {
+    let mut request = RangeRequest {
         scan: Scan { shared, ..Scan::default() },
         key_only: true,
         may_wait: false,
@@ -724,6 +740,24 @@ pub(super) async fn try_lock_range(
             None => Some(range),
         };
         if let Some(Obstacle { lock, .. }) = fetched.obstacle {
+            // A store that reports a listed transaction again cannot pass its locks.
+            if committed_locks == CommittedLocks::Pass
+                && is_of_large_txn(&lock)
+                && !lock.use_async_commit
+                && lock.shared_lock_infos.is_empty()
+                && !request.scan.committed_txns.contains(&lock.lock_version)
+                && owner.core.resolver.has_committed(&lock).await?
+            {
+                locker.txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
+                locker.txn.with_state(|state| {
+                    if !state.locks.passed_txns.contains(&lock.lock_version) {
+                        state.locks.passed_txns.push(lock.lock_version);
+                    }
+                });
+                request.scan.committed_txns.push(lock.lock_version);
+                parts.extend(rest);
+                continue;
+            }
             // The keys before the lock get a request of their own. Otherwise each attempt would step through
             // the tombstones of all locks resolved so far, under a latch that holds up the commit of the
             // others.

@@ -230,6 +230,8 @@ pub(crate) struct HeldLocks {
     covered_writes: BTreeSet<Bytes>,
     /// Whether a write was left without a key lock because a range lock covers it.
     pub has_covered_writes: bool,
+    /// The start timestamps of the committed transactions whose remaining locks a range lock has passed.
+    pub passed_txns: Vec<u64>,
     pub newest_commit_ts: Timestamp,
     /// Whether a key was locked without being read, so that `newest_commit_ts` does not cover it.
     pub has_blind_locks: bool,
