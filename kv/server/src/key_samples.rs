@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_proto::kvrpcpb::KeySample;
+use smallvec::SmallVec;
 
 /// Maximum number of sampled keys.
 const SAMPLES_MAX: usize = 4096;
@@ -34,10 +35,34 @@ pub struct SampledRequest {
     pub span: Option<(Bytes, Bytes)>,
 }
 
+/// A truncated key, which needs no allocation.
+type ShortKey = SmallVec<[u8; KEY_BYTES_MAX]>;
+
+/// A [`SampledRequest`] as it is recorded. A request with one key allocates nothing.
+struct RecordedRequest {
+    access: KeyAccess,
+    keys: SmallVec<[ShortKey; 1]>,
+    keys_per_sample: u64,
+    /// The smallest and the largest key of a write, unless it has only one.
+    span: Option<Box<(ShortKey, ShortKey)>>,
+}
+
+impl RecordedRequest {
+    fn with_weight(self, weight: u64) -> SampledRequest {
+        let to_bytes = |key: &ShortKey| Bytes::copy_from_slice(key);
+        let keys: Vec<Bytes> = self.keys.iter().map(to_bytes).collect();
+        let span = match self.span.as_deref() {
+            Some((first, last)) => Some((to_bytes(first), to_bytes(last))),
+            None => (self.access == KeyAccess::Write).then(|| (keys[0].clone(), keys[0].clone())),
+        };
+        SampledRequest { access: self.access, weight, keys, keys_per_sample: self.keys_per_sample, span }
+    }
+}
+
 #[derive(Default)]
 struct Sample {
     /// In the order of their arrival.
-    requests: Vec<SampledRequest>,
+    requests: Vec<RecordedRequest>,
     key_count: usize,
 }
 
@@ -49,8 +74,8 @@ pub struct KeySamples {
     sample: Mutex<Sample>,
 }
 
-fn truncated(key: &[u8]) -> Bytes {
-    Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)])
+fn truncated(key: &[u8]) -> ShortKey {
+    ShortKey::from_slice(&key[..key.len().min(KEY_BYTES_MAX)])
 }
 
 impl KeySamples {
@@ -60,21 +85,23 @@ impl KeySamples {
         access: KeyAccess,
         keys: impl IntoIterator<Item = &'a Bytes, IntoIter: ExactSizeIterator + Clone>,
     ) {
-        if rand::random::<u64>() & self.skip_mask.load(Ordering::Relaxed) != 0 {
-            return;
-        }
         let all = keys.into_iter();
-        let step = all.len().div_ceil(KEYS_MAX).max(1);
-        let some = all.clone().skip(rand::random_range(0..step)).step_by(step);
-        let keys: Vec<Bytes> = some.map(|key| truncated(key)).collect();
-        if keys.is_empty() {
+        let skip_mask = self.skip_mask.load(Ordering::Relaxed);
+        if all.len() == 0 || (skip_mask != 0 && rand::random::<u64>() & skip_mask != 0) {
             return;
         }
-        let span = if access == KeyAccess::Write { all.clone().min().zip(all.max()) } else { None };
-        let span = span.map(|(first, last)| (truncated(first), truncated(last)));
+        let step = all.len().div_ceil(KEYS_MAX);
+        let skipped = if step > 1 { rand::random_range(0..step) } else { 0 };
+        let mut keys = SmallVec::new();
+        for key in all.clone().skip(skipped).step_by(step) {
+            keys.push(truncated(key));
+        }
+        let has_span = access == KeyAccess::Write && all.len() > 1;
+        let span = if has_span { all.clone().min().zip(all.max()) } else { None };
+        let span = span.map(|(first, last)| Box::new((truncated(first), truncated(last))));
         let mut sample = self.sample.lock();
         sample.key_count += keys.len();
-        sample.requests.push(SampledRequest { access, weight: 1, keys, keys_per_sample: step as u64, span });
+        sample.requests.push(RecordedRequest { access, keys, keys_per_sample: step as u64, span });
         if sample.key_count >= SAMPLES_MAX {
             sample.requests.retain(|_| rand::random());
             sample.key_count = sample.requests.iter().map(|request| request.keys.len()).sum();
@@ -88,7 +115,7 @@ impl KeySamples {
         let weight = self.skip_mask.swap(0, Ordering::Relaxed) + 1;
         let requests = std::mem::take(&mut *sample).requests;
         drop(sample);
-        requests.into_iter().map(|request| SampledRequest { weight, ..request }).collect()
+        requests.into_iter().map(|request| request.with_weight(weight)).collect()
     }
 
     /// Returns the weighted keys, and resets the sampler.
