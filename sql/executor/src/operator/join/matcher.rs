@@ -358,27 +358,38 @@ impl Probe {
             }
             _ => {
                 let mut pairs = pairs;
-                let has_rows = self.table.rows.num_rows() > 0;
                 let before = pairs.len();
                 pairs.extend(rows_where(false).map(|row| (row, END)));
-                let table_rows = if pairs.len() == before {
-                    UInt32Array::from_iter_values(pairs.iter().map(|(_, row)| *row))
-                } else {
+                if pairs.len() > before {
                     pairs.sort_by_key(|(row, _)| *row);
-                    pairs.iter().map(|(_, row)| Some(*row).filter(|row| *row != END)).collect()
-                };
-                let column = |column: &ArrayRef| {
-                    if has_rows {
-                        take(column, &table_rows, None)
-                    } else {
-                        Ok(new_null_array(column.data_type(), table_rows.len()))
-                    }
-                };
-                let columns = self.table.rows.columns().iter().map(column).collect::<Result<_, _>>()?;
+                }
+                let columns = self.table_columns(&pairs)?;
                 (pairs.into_iter().map(|(row, _)| row).collect(), columns)
             }
         };
         self.output(probe_rows, other)
+    }
+
+    /// Returns the table's columns for the pairs. They are NULL for a pair without a row of the table.
+    fn table_columns(&self, pairs: &Pairs) -> Result<Vec<ArrayRef>> {
+        let table = &self.table.rows;
+        let rows = || pairs.iter().map(|(_, row)| *row);
+        if rows().eq(0..table.num_rows() as u32) {
+            return Ok(table.columns().to_vec());
+        }
+        let indices = if rows().any(|row| row == END) {
+            rows().map(|row| Some(row).filter(|row| *row != END)).collect()
+        } else {
+            UInt32Array::from_iter_values(rows())
+        };
+        let column = |column: &ArrayRef| {
+            if table.num_rows() > 0 {
+                take(column, &indices, None)
+            } else {
+                Ok(new_null_array(column.data_type(), indices.len()))
+            }
+        };
+        Ok(table.columns().iter().map(column).collect::<Result<_, _>>()?)
     }
 
     /// Advances through the probe rows until a batch is full of pairs.
