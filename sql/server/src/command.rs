@@ -50,6 +50,7 @@ const COM_RESET_CONNECTION: u8 = 31;
 
 const VALIDATION_QUERIES: [&str; 4] = ["SELECT 1", "SELECT 1 FROM DUAL", "SELECT 'x'", "DO 1"];
 
+type Attributes = Arc<[(String, Datum)]>;
 type CommandResult<T = AfterCommand> = std::result::Result<T, ConnectionError>;
 
 impl Conn {
@@ -64,7 +65,10 @@ impl Conn {
         let body = payload.slice(1..);
         match command {
             COM_QUIT => return Ok(AfterCommand::Close),
-            COM_QUERY => self.query(body).await?,
+            COM_QUERY => match self.decode_query(body) {
+                Ok((text, attributes)) => self.run_text(text, attributes).await?,
+                Err(error) => self.error(&error),
+            },
             COM_STMT_EXECUTE => self.execute(body).await?,
             COM_STMT_SEND_LONG_DATA => {
                 self.long_data(&body);
@@ -88,7 +92,7 @@ impl Conn {
                 return Ok(AfterCommand::Close);
             }
             COM_PROCESS_INFO => {
-                self.run_text(Bytes::from_static(b"SHOW PROCESSLIST"), Arc::default()).await?
+                Box::pin(self.run_text(Bytes::from_static(b"SHOW PROCESSLIST"), Arc::default())).await?
             }
             COM_STATISTICS => self.statistics(),
             _ => {
@@ -186,22 +190,17 @@ impl Conn {
         }
     }
 
-    /// Handles COM_QUERY: one statement, or several with `CLIENT_MULTI_STATEMENTS`.
-    async fn query(&mut self, mut text: Bytes) -> CommandResult<()> {
+    /// Splits the body of COM_QUERY into its text and its query attributes.
+    fn decode_query(&self, mut text: Bytes) -> Result<(Bytes, Attributes)> {
         let mut attributes = Arc::default();
         if self.capabilities.contains(CapabilityFlags::CLIENT_QUERY_ATTRIBUTES) {
-            match decode_attributes(&mut text, self.session.settings().client_charset) {
-                Ok(sent) => attributes = sent.into(),
-                Err(error) => {
-                    self.error(&error);
-                    return Ok(());
-                }
-            }
+            attributes = decode_attributes(&mut text, self.session.settings().client_charset)?.into();
         }
-        self.run_text(text, attributes).await
+        Ok((text, attributes))
     }
 
-    async fn run_text(&mut self, text: Bytes, attributes: Arc<[(String, Datum)]>) -> CommandResult<()> {
+    /// Runs one statement, or several with `CLIENT_MULTI_STATEMENTS`.
+    async fn run_text(&mut self, text: Bytes, attributes: Attributes) -> CommandResult<()> {
         let mut rest = self.client_text(text);
         loop {
             let allows_multi = self.capabilities.contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
