@@ -16,6 +16,23 @@ pub fn boxed<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(Box::write(place, create()))
 }
 
+/// Returns the size in bytes of the future that `call` returns, without calling it. Several arguments are
+/// passed as a tuple. Tests use it to keep the futures of frequent calls small.
+pub const fn size_of_future<Arguments, F: Future>(_call: &impl FnOnce(Arguments) -> F) -> usize {
+    size_of::<F>()
+}
+
+/// Checks the sizes of types, each given as a name, its size and its limit in bytes.
+///
+/// # Panics
+///
+/// Panics if a size exceeds its limit.
+#[track_caller]
+pub fn assert_sizes(sizes: &[(&str, usize, usize)]) {
+    let too_large: Vec<_> = sizes.iter().filter(|(_, size, limit)| size > limit).collect();
+    assert!(too_large.is_empty(), "box the rare branches or the large fields of {too_large:?}");
+}
+
 /// The result of a function that seldom has to wait.
 ///
 /// The function does what it can at once. If it returns [`MaybeReady::Waiting`], it has not had any effect

@@ -100,3 +100,20 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
         }
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use rutile_base::future::{assert_sizes, size_of_future};
+
+    use super::*;
+
+    #[test]
+    fn futures_of_frequent_statements_are_small() {
+        assert_sizes(&[
+            ("insert", size_of_future(&|(plan, ctx)| insert::execute(plan, ctx)), 2400),
+            ("update", size_of_future(&|(plan, ctx)| update::execute(plan, ctx)), 3400),
+            ("delete", size_of_future(&|(plan, ctx)| delete::execute(plan, ctx)), 1500),
+            ("point get", size_of_future(&|(get, ctx)| point_get::read(get, ctx, true)), 1000),
+        ]);
+    }
+}

@@ -529,3 +529,15 @@ fn syntax_error(text: &[u8], offset: usize) -> Error {
     let near = String::from_utf8_lossy(&text[offset..]).trim_start().chars().take(80).collect();
     Error::Parse { near, line: memchr::memchr_iter(b'\n', &text[..offset]).count() + 1 }
 }
+
+#[cfg(test)]
+mod tests {
+    use rutile_base::future::{assert_sizes, size_of_future};
+
+    use super::*;
+
+    #[test]
+    fn future_of_a_command_is_small() {
+        assert_sizes(&[("command", size_of_future(&|(conn, payload)| Conn::command(conn, payload)), 2600)]);
+    }
+}

@@ -366,3 +366,24 @@ impl Runner<'_> {
             .read_from(settings.read_from, if allows_stale_read { settings.read_staleness_s } else { 0 })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rutile_base::future::{assert_sizes, size_of_future};
+
+    use super::*;
+
+    #[test]
+    fn future_and_context_of_a_statement_are_small() {
+        assert_sizes(&[
+            (
+                "run_source",
+                size_of_future(&|(runner, source, request)| Runner::run_source(runner, source, request)),
+                2000,
+            ),
+            ("StatementContext", size_of::<StatementContext>(), 1100),
+            ("EvalContext", size_of::<rutile_expr::EvalContext>(), 224),
+            ("Outcome", size_of::<Outcome>(), 56),
+        ]);
+    }
+}

@@ -740,3 +740,22 @@ pub(super) async fn point_at_primary(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use rutile_base::future::{assert_sizes, size_of_future};
+
+    use super::*;
+
+    #[test]
+    fn future_and_messages_of_a_lock_request_are_small() {
+        assert_sizes(&[
+            ("KeyLocker::run", size_of_future(&|locker| KeyLocker::run(locker, 0)), 3400),
+            ("StoreRequest", size_of::<crate::StoreRequest>(), 700),
+            ("StoreResponse", size_of::<crate::StoreResponse>(), 1200),
+            ("GetResponse", size_of::<rutile_proto::kvrpcpb::GetResponse>(), 80),
+            ("LockReadResponse", size_of::<rutile_proto::kvrpcpb::LockReadResponse>(), 200),
+            ("PrewriteResponse", size_of::<rutile_proto::kvrpcpb::PrewriteResponse>(), 64),
+        ]);
+    }
+}
