@@ -13,7 +13,7 @@ use super::absent_range::AbsentRange;
 use super::key::{Key, split_ts};
 use super::lock::{KeyLocks, Lock, parse_locks};
 use super::newest_scanner::Newest;
-use super::version_cache::{CacheMiss, CacheView};
+use super::version_cache::{CacheMiss, CacheView, Cursor};
 use super::write::{Write, WriteRef, WriteType};
 use super::{Error, Result};
 
@@ -58,8 +58,8 @@ pub struct MvccReader {
     write_cursor: Option<RegionIterator>,
     /// Cache of the newest records of some keys.
     cache: Option<CacheView>,
-    /// The cache's leaf with the last key. A large command reads its keys in order.
-    last_leaf: AtomicUsize,
+    /// The cache's [`Cursor`]. A large command reads its keys in order.
+    cache_cursor: AtomicUsize,
     /// The first encoded keys that the cache could not serve.
     misses: Vec<Vec<u8>>,
     pending: Vec<PendingRecord>,
@@ -76,7 +76,7 @@ impl MvccReader {
             snapshot,
             write_cursor: None,
             cache: None,
-            last_leaf: AtomicUsize::new(0),
+            cache_cursor: AtomicUsize::new(0),
             misses: Vec::new(),
             pending: Vec::new(),
             position: Position::Cursor,
@@ -129,10 +129,9 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn load_locks(&self, key: &Key) -> Result<KeyLocks> {
-        let mut last_leaf = self.last_leaf.load(Ordering::Relaxed);
-        if let Some(locks) = self.cache.as_ref().and_then(|cache| cache.locks(key.encoded(), &mut last_leaf))
-        {
-            self.last_leaf.store(last_leaf, Ordering::Relaxed);
+        let mut cursor = Cursor(self.cache_cursor.load(Ordering::Relaxed));
+        if let Some(locks) = self.cache.as_ref().and_then(|cache| cache.locks(key.encoded(), &mut cursor)) {
+            self.cache_cursor.store(cursor.0, Ordering::Relaxed);
             return Ok(locks);
         }
         let mut absent = self.absent_locks.lock();
@@ -176,7 +175,10 @@ impl MvccReader {
         if self.pending.iter().any(|record| record.key == key.encoded()) {
             return None;
         }
-        self.cache.as_ref()?.newest(key.encoded(), start_ts, self.last_leaf.get_mut())
+        let mut cursor = Cursor(*self.cache_cursor.get_mut());
+        let newest = self.cache.as_ref()?.newest(key.encoded(), start_ts, &mut cursor);
+        *self.cache_cursor.get_mut() = cursor.0;
+        newest
     }
 
     /// Calls [`CacheView::scan_newest`]. Returns `None` on a miss, in which case the visited pairs must be

@@ -15,6 +15,7 @@ use crate::cache_fill::MissKind;
 use crate::commands;
 use crate::mvcc::key::Key;
 use crate::mvcc::reader::MvccReader;
+use crate::mvcc::version_cache::Cursor;
 use crate::mvcc::version_cache::{CacheView, RowLoader};
 
 const KEYS: usize = 40;
@@ -383,8 +384,8 @@ async fn stalled_request_misses_after_a_split_and_a_fill() {
             view.scan_newest((lower, split), ts, &mut |_, _| true).is_ok(),
             view.get(split, ts).is_ok(),
             view.get_all(&keys, ts)[1].is_ok(),
-            view.locks(split, &mut 0).is_some(),
-            view.newest(lower, ts, &mut 0).is_some(),
+            view.locks(split, &mut Cursor::default()).is_some(),
+            view.newest(lower, ts, &mut Cursor::default()).is_some(),
             view.newest_record(lower, ts).is_some(),
         ]
     };
@@ -399,7 +400,11 @@ async fn cached_gap_does_not_hide_a_rollback_from_a_late_lock_request() {
     let cache = harness.scheduler.version_caches().create(RegionId::UNSET).unwrap();
     assert!(harness.scheduler.raft().set_record_observer(RegionId::UNSET, Arc::clone(&cache) as _));
     cache.fill(Vec::new()).unwrap().load(&harness.kv.snapshot_now()).unwrap();
-    let newest = view(&harness).unwrap().newest(Key::from_raw(&b("k")).encoded(), Timestamp(30), &mut 0);
+    let newest = view(&harness).unwrap().newest(
+        Key::from_raw(&b("k")).encoded(),
+        Timestamp(30),
+        &mut Cursor::default(),
+    );
     assert_eq!(newest, Some((Timestamp(20), None)));
     assert!(commands::lock_read(&harness.scheduler, &exclusive(20, &["k"])).await.is_err());
 }

@@ -5,6 +5,8 @@
 //!
 //! Invariant: no leaf is empty.
 
+use std::cmp::Ordering;
+
 use rutile_kv_engine::in_unit_tests;
 use smallvec::SmallVec;
 
@@ -20,13 +22,35 @@ const RETAINED_LEAVES_MAX: usize = 4;
 pub(super) struct KeyMap<V> {
     #[expect(clippy::vec_box, reason = "inserting a leaf moves the later ones")]
     leaves: Vec<Box<Leaf<V>>>,
-    /// The leaf that [`KeyMap::seek_mut`] and [`KeyMap::insert`] try first. Any value is correct.
-    last_leaf: usize,
+    /// The cursor of [`KeyMap::seek_mut`] and [`KeyMap::insert`].
+    cursor: Cursor,
+    /// The position of the last insertion, which tells whether keys arrive in ascending order.
+    last_inserted: Cursor,
 }
 
 impl<V> Default for KeyMap<V> {
     fn default() -> Self {
-        KeyMap { leaves: Vec::new(), last_leaf: 0 }
+        KeyMap { leaves: Vec::new(), cursor: Cursor::default(), last_inserted: Cursor::default() }
+    }
+}
+
+/// The position at which the last search ended, and the next one begins. It makes the keys of a sorted batch
+/// cheap to find. Any value is correct, so a cursor stays usable when the map changes. The default has no
+/// position.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Cursor(pub usize);
+
+impl Cursor {
+    const INDEXES_PER_LEAF: usize = 256;
+
+    fn at((leaf, index): (usize, usize)) -> Cursor {
+        Cursor(1 + leaf * Cursor::INDEXES_PER_LEAF + index)
+    }
+
+    /// Returns the leaf and the index.
+    fn position(self) -> Option<(usize, usize)> {
+        let position = self.0.checked_sub(1)?;
+        Some((position / Cursor::INDEXES_PER_LEAF, position % Cursor::INDEXES_PER_LEAF))
     }
 }
 
@@ -108,6 +132,19 @@ impl<V> Leaf<V> {
             if self.key(middle) < key { low = middle + 1 } else { high = middle }
         }
         low
+    }
+
+    /// Returns the [rank](Leaf::rank) of `key`, if the keys next to `index` show it to be `index` or the next one,
+    /// and show that the key belongs in this leaf.
+    fn rank_next_to(&self, key: &[u8], index: usize) -> Option<usize> {
+        if index >= self.len() {
+            return None;
+        }
+        match self.key(index).cmp(key) {
+            Ordering::Equal => Some(index),
+            Ordering::Less => (index + 1 < self.len() && key <= self.key(index + 1)).then_some(index + 1),
+            Ordering::Greater => (index > 0 && self.key(index - 1) < key).then_some(index),
+        }
     }
 
     fn insert(&mut self, index: usize, key: &[u8], value: V) {
@@ -193,28 +230,39 @@ impl<V> KeyMap<V> {
         }
     }
 
-    /// Like [`KeyMap::locate`], but tries `likely_leaf` first.
-    fn locate_near(&self, key: &[u8], likely_leaf: usize) -> (usize, usize) {
-        let starts_after_key = |leaf: usize| self.leaves.get(leaf).is_none_or(|leaf| leaf.first[..] > *key);
-        if !starts_after_key(likely_leaf) && starts_after_key(likely_leaf + 1) {
-            return (likely_leaf, self.leaves[likely_leaf].rank(key));
-        }
-        self.locate(key)
+    /// Like [`KeyMap::locate`], but searches from the cursor, and moves it to the result.
+    fn locate_from(&self, key: &[u8], cursor: &mut Cursor) -> (usize, usize) {
+        let nearby = cursor.position().and_then(|(position, index)| {
+            let leaf = self.leaves.get(position)?;
+            let is_in_leaf = || {
+                leaf.first[..] <= *key
+                    && self.leaves.get(position + 1).is_none_or(|next| *key < next.first[..])
+            };
+            let rank = leaf.rank_next_to(key, index).or_else(|| is_in_leaf().then(|| leaf.rank(key)))?;
+            Some((position, rank))
+        });
+        let located = nearby.unwrap_or_else(|| self.locate(key));
+        *cursor = Cursor::at(located);
+        located
     }
 
-    /// Returns the first entry at or after `key`. `last_leaf` is tried first and then updated, which makes a
-    /// series of nearby keys cheap; any value is correct.
-    pub(super) fn seek(&self, key: &[u8], last_leaf: &mut usize) -> Option<(&[u8], &V)> {
-        let located = self.locate_near(key, *last_leaf);
-        *last_leaf = located.0;
-        let (leaf, index) = self.normalized(located);
+    /// Like [`KeyMap::locate_from`], with the map's own cursor.
+    fn locate_from_own_cursor(&mut self, key: &[u8]) -> (usize, usize) {
+        let mut cursor = self.cursor;
+        let located = self.locate_from(key, &mut cursor);
+        self.cursor = cursor;
+        located
+    }
+
+    /// Returns the first entry at or after `key`.
+    pub(super) fn seek(&self, key: &[u8], cursor: &mut Cursor) -> Option<(&[u8], &V)> {
+        let (leaf, index) = self.normalized(self.locate_from(key, cursor));
         Some(self.leaves.get(leaf)?.entry(index))
     }
 
     /// Returns the value of the first entry at or after `key`, and whether that entry has this key.
     pub(super) fn seek_mut(&mut self, key: &[u8]) -> Option<(&mut V, bool)> {
-        let located = self.locate_near(key, self.last_leaf);
-        self.last_leaf = located.0;
+        let located = self.locate_from_own_cursor(key);
         let (leaf, index) = self.normalized(located);
         let leaf = self.leaves.get_mut(leaf)?;
         let is_equal = leaf.key(index) == key;
@@ -253,17 +301,28 @@ impl<V> KeyMap<V> {
         if self.leaves.is_empty() {
             return self.push(key, value);
         }
-        let (mut leaf, mut index) = self.locate_near(key, self.last_leaf);
-        if self.leaves[leaf].len() >= leaf_keys_max() {
-            let middle = leaf_keys_max() / 2;
-            let upper = self.leaves[leaf].split_off(middle);
-            self.leaves.insert(leaf + 1, upper);
-            if index > middle {
-                leaf += 1;
-                index -= middle;
-            }
+        let mut position = self.locate_from_own_cursor(key);
+        if self.leaves[position.0].len() >= leaf_keys_max() {
+            position = self.split_for(key, position);
         }
-        self.leaves[leaf].insert(index, key, value);
+        self.leaves[position.0].insert(position.1, key, value);
+        self.cursor = Cursor::at(position);
+        self.last_inserted = self.cursor;
+    }
+
+    /// Splits the full leaf in which `key` belongs at `index`, and returns the new position of the key. As in
+    /// InnoDB, a leaf that receives ascending keys is split behind them instead of in the middle.
+    fn split_for(&mut self, key: &[u8], (leaf, index): (usize, usize)) -> (usize, usize) {
+        let middle = leaf_keys_max() / 2;
+        let is_ascending = index > middle && self.last_inserted == Cursor::at((leaf, index - 1));
+        if is_ascending && index == self.leaves[leaf].len() {
+            self.leaves.insert(leaf + 1, Leaf::with_capacity(leaf_keys_max(), leaf_keys_max() * key.len()));
+            return (leaf + 1, 0);
+        }
+        let lower_len = if is_ascending { index } else { middle };
+        let upper = self.leaves[leaf].split_off(lower_len);
+        self.leaves.insert(leaf + 1, upper);
+        if index > lower_len { (leaf + 1, index - lower_len) } else { (leaf, index) }
     }
 
     /// Adds a key that is greater than all others.
@@ -292,7 +351,7 @@ impl<V> KeyMap<V> {
                 self.leaves[next - 1].append(&mut merged);
             }
         }
-        KeyMap { leaves: replaced, last_leaf: 0 }
+        KeyMap { leaves: replaced, ..KeyMap::default() }
     }
 
     /// Removes the entries that `keep` rejects from a few leaves, starting with the leaf that holds `from`.
@@ -348,7 +407,7 @@ mod tests {
             || -> Vec<u8> { (0..rng.random_range(0..8)).map(|_| rng.random_range(0..2)).collect() };
         let mut map = KeyMap::default();
         let mut model = BTreeMap::<Vec<u8>, u32>::new();
-        let mut last_leaf = 0;
+        let mut cursor = Cursor::default();
         for step in 0..2000 {
             let key = random_key();
             if step % 8 == 0 {
@@ -374,8 +433,36 @@ mod tests {
             let mut after = model.range(key.clone()..).map(|(key, value)| (&key[..], value));
             let before = model.range(..key.clone()).rev().map(|(key, value)| (&key[..], value));
             assert!(map.iter_from(&key).eq(after.clone()) && map.iter_before(&key).eq(before));
-            assert_eq!(map.seek(&key, &mut last_leaf), after.next());
+            assert_eq!(map.seek(&key, &mut cursor), after.next());
             assert!(map.leaves.iter().all(|leaf| (1..=leaf_keys_max()).contains(&leaf.len())));
+        }
+    }
+
+    #[test]
+    fn every_cursor_finds_every_key() {
+        let mut map = KeyMap::default();
+        for number in (2..40).step_by(2) {
+            map.push(&[number], number);
+        }
+        for position in (0..7).flat_map(|leaf| (0..6).map(move |index| (leaf, index))) {
+            for number in 0..41 {
+                assert_eq!(map.locate_from(&[number], &mut Cursor::at(position)), map.locate(&[number]));
+            }
+        }
+    }
+
+    #[test]
+    fn ascending_keys_fill_their_leaves_and_descending_keys_half() {
+        for (is_ascending, keys_per_leaf) in [(true, leaf_keys_max()), (false, leaf_keys_max() / 2)] {
+            let mut map = KeyMap::default();
+            for number in [0, 1, 2, 255] {
+                map.insert(&[number], ());
+            }
+            for number in 3..203 {
+                map.insert(&[if is_ascending { number } else { 205 - number }], ());
+            }
+            assert!(map.iter_from(&[]).map(|(key, ())| key[0]).eq((0..203).chain([255])));
+            assert!(map.leaves.len() <= 204 / keys_per_leaf + 2, "{} leaves", map.leaves.len());
         }
     }
 }

@@ -37,6 +37,7 @@ use rutile_proto::kvrpcpb::Context;
 use smallvec::SmallVec;
 
 use self::chunk::LoadedChunk;
+pub use self::key_map::Cursor;
 use self::key_map::KeyMap;
 use self::row_loader::RecentChanges;
 pub use self::row_loader::RowLoader;
@@ -137,6 +138,8 @@ struct CacheState {
     bytes: usize,
     /// Changes that were announced but are not yet visible.
     changes: Vec<(CacheKey, CacheChange)>,
+    /// The number of changes in the previous write batch, which the next one probably has too.
+    last_change_count: usize,
     /// Incremented whenever the cache is cleared.
     generation: u64,
     is_filling: bool,
@@ -344,17 +347,17 @@ impl Entry {
 }
 
 impl CacheState {
-    /// Returns the version of a key at `ts`. See [`KeyMap::seek`] for `last_leaf`.
+    /// Returns the version of a key at `ts`.
     fn get(
         &self,
         key: &[u8],
         ts: Timestamp,
-        last_leaf: &mut usize,
+        cursor: &mut Cursor,
     ) -> std::result::Result<Option<VersionedValue>, CacheMiss> {
         if ts < self.read_ts_min {
             return Err(CacheMiss::Other);
         }
-        match self.find_near(key, last_leaf) {
+        match self.find_near(key, cursor) {
             Ok(entry) => {
                 let version = |(_, value): (&Bytes, &Bytes)| VersionedValue {
                     value: value.clone(),
@@ -385,11 +388,11 @@ impl CacheState {
     /// Returns the entry of `key`. If it has none, the error tells whether it lies in a gap that is known to
     /// be empty.
     fn find(&self, key: &[u8]) -> std::result::Result<&Entry, bool> {
-        self.find_near(key, &mut 0)
+        self.find_near(key, &mut Cursor::default())
     }
 
-    fn find_near(&self, key: &[u8], last_leaf: &mut usize) -> std::result::Result<&Entry, bool> {
-        match self.entries.seek(key, last_leaf) {
+    fn find_near(&self, key: &[u8], cursor: &mut Cursor) -> std::result::Result<&Entry, bool> {
+        match self.entries.seek(key, cursor) {
             Some((found, entry)) if found == key => Ok(entry),
             next => Err(next.is_some_and(|(_, entry)| entry.continuous)),
         }
@@ -457,7 +460,7 @@ impl CacheView {
     ///
     /// Returns a `CacheMiss` if the read must go to the engine.
     pub fn get(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<VersionedValue>, CacheMiss> {
-        self.current_state()?.get(key, ts, &mut 0)
+        self.current_state()?.get(key, ts, &mut Cursor::default())
     }
 
     /// Like [`CacheView::get`], for each of several keys.
@@ -470,8 +473,8 @@ impl CacheView {
         let Ok(state) = self.current_state() else {
             return keys.iter().map(|_| Err(CacheMiss::Other)).collect();
         };
-        let mut last_leaf = 0;
-        keys.iter().map(|key| state.get(key.encoded(), ts, &mut last_leaf)).collect()
+        let mut cursor = Cursor::default();
+        keys.iter().map(|key| state.get(key.encoded(), ts, &mut cursor)).collect()
     }
 
     /// Returns the newest write record of an encoded key, if it is at or below `ts`. The outer `None` is a
@@ -503,10 +506,10 @@ impl CacheView {
     }
 
     /// Returns the persisted locks of an encoded key, or `None` on a cache miss. The caller must hold the
-    /// key's latch. See [`CacheView::newest`] for `last_leaf`.
+    /// key's latch.
     #[must_use]
-    pub fn locks(&self, key: &[u8], last_leaf: &mut usize) -> Option<KeyLocks> {
-        match self.current_state().ok()?.find_near(key, last_leaf) {
+    pub fn locks(&self, key: &[u8], cursor: &mut Cursor) -> Option<KeyLocks> {
+        match self.current_state().ok()?.find_near(key, cursor) {
             Ok(entry) if entry.pending_changes > 0 || matches!(entry.cached, CachedValue::Unknown) => None,
             // The engine read that follows a miss reports a corrupt record.
             Ok(Entry { lock: Some(record), .. }) => parse_locks(record).ok(),
@@ -761,6 +764,9 @@ impl RecordObserver for VersionCache {
             }
         };
         let change = has_entry.then(|| to_cache_change(key, commit_ts, value)).flatten();
+        if state.changes.is_empty() {
+            state.changes.reserve(state.last_change_count.min(new_keys_max()));
+        }
         state.changes.push((CacheKey::from_slice(key), change.unwrap_or(CacheChange::Unknown)));
     }
 
@@ -775,6 +781,7 @@ impl RecordObserver for VersionCache {
             self.quota.resize(state.clear().1, 0);
         }
         let before = state.bytes;
+        state.last_change_count = state.changes.len();
         for (key, change) in std::mem::take(&mut state.changes) {
             state.recent_changes.record(&key);
             if state.is_filling {

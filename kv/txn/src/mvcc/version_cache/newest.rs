@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 
-use super::{CacheMiss, CacheView, CachedValue, Entry, KEY_SPACE_END, successor};
+use super::{CacheMiss, CacheView, CachedValue, Cursor, Entry, KEY_SPACE_END, successor};
 use crate::mvcc::deleted_keys::DeletedRun;
 use crate::mvcc::newest_scanner::Newest;
 use crate::mvcc::write::{Write, WriteType};
@@ -35,12 +35,11 @@ impl Entry {
 
 impl CacheView {
     /// Returns the newest version of an encoded key for transaction `start_ts`, or `None` on a miss.
-    /// `last_leaf` speeds up a series of nearby keys, and may have any value.
     #[must_use]
-    pub fn newest(&self, key: &[u8], start_ts: Timestamp, last_leaf: &mut usize) -> Option<Newest> {
+    pub fn newest(&self, key: &[u8], start_ts: Timestamp, cursor: &mut Cursor) -> Option<Newest> {
         let state = self.current_state().ok()?;
         let bound = Some(state.read_ts_min).filter(|ts| *ts < start_ts);
-        let entry = match state.find_near(key, last_leaf) {
+        let entry = match state.find_near(key, cursor) {
             Ok(entry) => entry,
             Err(is_in_gap) => return bound.filter(|_| is_in_gap).map(|ts| (ts, None)),
         };
