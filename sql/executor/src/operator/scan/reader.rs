@@ -90,9 +90,9 @@ pub(crate) fn row_limit(bounds: Option<Bounds>) -> usize {
     bounds.map_or(usize::MAX, Bounds::fetch)
 }
 
-/// If there are several ranges and each holds at most one row, returns their keys for a batch get.
+/// If each range holds at most one row, returns their keys, which are cheaper to get than to scan.
 pub(crate) fn single_rows(reader: &TableReader, ranges: &VecDeque<KeyRange>) -> Option<Vec<Bytes>> {
-    if ranges.len() < 2 || reader.keep_order || reader.limit.is_some() {
+    if ranges.is_empty() || (reader.keep_order && ranges.len() > 1) || reader.limit.is_some() {
         return None;
     }
     let table = &reader.access.table;
@@ -158,7 +158,11 @@ impl ReaderState {
     }
 
     fn is_at_end(&self) -> bool {
-        matches!(&self.rows, RowSource::Ranges(pages) if pages.is_at_end())
+        match &self.rows {
+            RowSource::Ranges(pages) => pages.is_at_end(),
+            RowSource::Keys(fetch) => fetch.is_empty(),
+            RowSource::Filtered(_) => false,
+        }
     }
 
     /// Returns the rows of the next page that pass the filter.

@@ -36,6 +36,11 @@ impl RowFetch {
         if self.slots.is_empty() {
             return Ok(None);
         }
+        if let [(key, value @ None)] = self.slots.make_contiguous() {
+            *value = boxed(|| view.get(key)).await?;
+            let row = self.slots.pop_front().and_then(|(key, value)| Some(KvPair { key, value: value? }));
+            return Ok(Some(row.into_iter().collect()));
+        }
         let unread = self.slots.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key.clone());
         let unread = unread.collect::<Vec<_>>();
         let mut complete = self.slots.len();
