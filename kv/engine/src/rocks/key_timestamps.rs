@@ -9,13 +9,15 @@
 //! Invariant: a bound is raised before the record becomes visible. A caller that takes a snapshot and then
 //! asks for a bound therefore gets one that covers the snapshot.
 
-use std::hash::{DefaultHasher, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rutile_proto::ids::Timestamp;
 
 use super::TS_SIZE_BYTES;
 use crate::{EngineSnapshot, in_unit_tests};
+
+/// Not seeded at random, so that a simulation is repeatable.
+static HASHER: ahash::RandomState = ahash::RandomState::with_seeds(1, 2, 3, 4);
 
 /// Number of slots. Bounds stop being useful to a transaction once about as many keys were written since its
 /// start.
@@ -34,9 +36,7 @@ impl Default for KeyTimestamps {
 
 impl KeyTimestamps {
     fn slot(&self, key: &[u8]) -> &AtomicU64 {
-        let mut hasher = DefaultHasher::new();
-        hasher.write(key);
-        &self.0[hasher.finish() as usize % slots()]
+        &self.0[HASHER.hash_one(key) as usize % slots()]
     }
 
     /// Records the key of a write record, which ends in its inverted timestamp.

@@ -281,9 +281,15 @@ impl Engine {
     /// Creates an empty write batch.
     #[must_use]
     pub fn batch(&self) -> WriteBatch {
+        self.batch_with_capacity(0)
+    }
+
+    /// Returns an empty batch that has room for `bytes` of [encoded writes](WriteBatch::size_bytes).
+    #[must_use]
+    pub fn batch_with_capacity(&self, bytes: usize) -> WriteBatch {
         WriteBatch {
             inner: Arc::clone(&self.inner),
-            batch: rocksdb::WriteBatch::default(),
+            batch: rocksdb::WriteBatch::with_capacity_bytes(bytes),
             deleted: Vec::new(),
             gap_changes: Vec::new(),
         }

@@ -364,7 +364,9 @@ impl Applier {
             self.batch.put(Cf::Raft, &keys::apply_state(*region_id), &state.encode_to_vec());
         }
         crash_point!("raftstore::apply::before_write");
-        let batch = std::mem::replace(&mut self.batch, self.engine.batch());
+        // The next batch is probably about as large as this one.
+        let capacity = (self.batch.size_bytes() * 9 / 8).min(BATCH_SIZE_BYTES_MAX);
+        let batch = std::mem::replace(&mut self.batch, self.engine.batch_with_capacity(capacity));
         metrics::APPLY_BATCH_BYTES.observe(batch.size_bytes() as f64);
         let start = Instant::now();
         let written = self.engine.write(batch);
