@@ -234,8 +234,11 @@ impl Locker {
         required: usize,
     ) -> BoxFuture<'a, Result<Vec<LockedValue>>> {
         match self.txn.mode() {
-            TxnMode::Pessimistic => boxed(|| KeyLocker::new(self, keys, options).run(required)),
-            TxnMode::Optimistic => Box::pin(self.lock_optimistically(keys, &[], options)),
+            TxnMode::Pessimistic => {
+                let locker = KeyLocker::new(self, keys, options);
+                boxed(|| locker.run(required))
+            }
+            TxnMode::Optimistic => boxed(|| self.lock_optimistically(keys, &[], options)),
         }
     }
 
