@@ -32,15 +32,16 @@ pub const fn encoded_bytes_len(len: usize) -> usize {
 /// Appends the memcomparable encoding of `key`.
 pub fn encode_bytes(out: &mut Vec<u8>, key: &[u8]) {
     out.reserve(encoded_bytes_len(key.len()));
-    let mut groups = key.chunks_exact(GROUP_SIZE_BYTES);
-    for group in &mut groups {
-        out.extend_from_slice(group);
-        out.push(MARKER);
+    let (groups, rest) = key.as_chunks::<GROUP_SIZE_BYTES>();
+    for group in groups {
+        let mut encoded = [MARKER; GROUP_SIZE_BYTES + 1];
+        encoded[..GROUP_SIZE_BYTES].copy_from_slice(group);
+        out.extend_from_slice(&encoded);
     }
-    let rest = groups.remainder();
+    // Shifting the few remaining bytes into place is cheaper than calls that copy and pad them.
     let pad = GROUP_SIZE_BYTES - rest.len();
-    out.extend_from_slice(rest);
-    out.resize(out.len() + pad, 0);
+    let last = rest.iter().rev().fold(0, |last: u64, byte| last << 8 | u64::from(*byte));
+    out.extend_from_slice(&last.to_le_bytes());
     out.push(MARKER - pad as u8);
 }
 
