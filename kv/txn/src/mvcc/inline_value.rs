@@ -4,7 +4,7 @@
 
 use rutile_proto::codec::CodecError;
 
-use super::varint::{decode_slice, decode_u8, decode_var_u64, encode_var_u64};
+use super::varint::{decode_slice, decode_u8, decode_var_u64, encode_var_u64, var_u64_len};
 
 pub(super) const TAG_SHORT: u8 = b'v';
 pub(super) const TAG_LONG: u8 = b'V';
@@ -22,6 +22,12 @@ pub(super) fn encode(out: &mut Vec<u8>, value: &[u8]) {
         }
     }
     out.extend_from_slice(value);
+}
+
+/// Returns the number of bytes that [`encode`] appends.
+pub(super) fn encoded_len(value: &[u8]) -> usize {
+    let length_bytes = if u8::try_from(value.len()).is_ok() { 1 } else { var_u64_len(value.len() as u64) };
+    1 + length_bytes + value.len()
 }
 
 /// Decodes the value that follows one of the two tags.

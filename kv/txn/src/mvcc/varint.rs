@@ -18,6 +18,11 @@ pub fn encode_var_u64(out: &mut Vec<u8>, mut v: u64) {
     out.push(v as u8);
 }
 
+/// Returns the number of bytes that [`encode_var_u64`] appends.
+pub fn var_u64_len(v: u64) -> usize {
+    (v | 1).ilog2() as usize / 7 + 1
+}
+
 /// Appends length-prefixed bytes.
 pub fn encode_compact_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     encode_var_u64(out, (bytes.len() as u64) << 1);

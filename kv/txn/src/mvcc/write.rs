@@ -10,7 +10,7 @@ use rutile_proto::kvrpcpb::Op;
 
 use super::inline_value;
 use super::lock::LockType;
-use super::varint::{decode_u8, decode_var_u64, encode_var_u64};
+use super::varint::{decode_u8, decode_var_u64, encode_var_u64, var_u64_len};
 
 const TAG_OVERLAPPED_ROLLBACK: u8 = b'R';
 const TAG_GC_FENCE: u8 = b'F';
@@ -140,7 +140,10 @@ impl Write {
     /// Encodes the record for storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(18 + self.short_value.as_ref().map_or(0, Bytes::len));
+        // A vector without spare room becomes `Bytes` without a second allocation.
+        let value_len = self.short_value.as_deref().map_or(0, inline_value::encoded_len);
+        let len = 1 + var_u64_len(self.start_ts.0) + value_len + usize::from(self.has_overlapped_rollback);
+        let mut out = Vec::with_capacity(len);
         out.push(self.write_type.to_byte());
         encode_var_u64(&mut out, self.start_ts.0);
         if let Some(value) = &self.short_value {
@@ -149,6 +152,7 @@ impl Write {
         if self.has_overlapped_rollback {
             out.push(TAG_OVERLAPPED_ROLLBACK);
         }
+        rutile_kv_engine::test_assert!(out.len() == len, "a record has {} bytes instead of {len}", out.len());
         out
     }
 }

@@ -217,7 +217,8 @@ async fn update_chunk(
     options: WriteOptions<'_>,
     counts: &mut Counts,
 ) -> Result<()> {
-    let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
+    let mut changes: Vec<Vec<RowChange>> =
+        plan.targets.iter().map(|_| Vec::with_capacity(chunk.len())).collect();
     let mut reservation = None;
     let mut uncharged_bytes = 0;
     let mut part_bytes = 0;
