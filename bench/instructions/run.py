@@ -13,6 +13,7 @@ import sys
 from pathlib import Path
 
 import baseline
+import fast_paths
 from callgrind import CORES, Playground
 from workloads import DATABASE, WORKLOADS, Client, load
 
@@ -78,6 +79,7 @@ def main():
     parser.add_argument("--baseline", required=True, type=Path, help="the file with the baseline")
     parser.add_argument("--record", action="store_true", help="write the baseline instead of comparing with it")
     parser.add_argument("--profiles", type=Path, help="a directory that receives the profile of each workload")
+    parser.add_argument("--fast-paths", action="store_true", help="print the gain of each fast path instead")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
 
@@ -89,6 +91,11 @@ def main():
             sys.exit(f"{program} is missing: run `make setup-instructions`")
     if options.profiles:
         options.profiles.mkdir(parents=True, exist_ok=True)
+
+    if options.fast_paths:
+        if switches := fast_paths.report(binary, options.work):
+            sys.exit(f"these fast paths save less than a tenth, and should be deleted: {', '.join(switches)}")
+        return
 
     if options.record:
         options.baseline.parent.mkdir(parents=True, exist_ok=True)
