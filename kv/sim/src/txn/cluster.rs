@@ -418,7 +418,8 @@ impl Cluster {
             self.clients.clear();
             self.expire_leases();
             if self.has_foreign_clients {
-                self.expire_locks();
+                // The TTL of a lock grows with the age of its transaction, which earlier jumps have increased.
+                (0..4).for_each(|_| self.expire_locks());
             }
         }
         self.has_foreign_clients = false;

@@ -70,6 +70,9 @@ impl Workload {
     }
 }
 
+/// Number of rows that a large `UPDATE` locks.
+const UPDATED_RANGE_ROWS: usize = 6;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Isolation {
     ReadCommitted,
@@ -79,9 +82,13 @@ enum Isolation {
 
 #[derive(Clone, Copy)]
 enum Statement {
-    Random { is_read_only: bool },
+    Random {
+        is_read_only: bool,
+    },
     SnapshotRead,
     Upsert(Row),
+    /// Updates the range that starts at this row.
+    UpdateRange(Row),
 }
 
 pub(super) struct Session {
@@ -112,6 +119,10 @@ impl Session {
                 Box::pin(self.read_from_replicas()).await;
                 continue;
             }
+            if self.runs_large_transactions() && self.rng.random_bool(0.25) {
+                Box::pin(self.update_range_twice()).await;
+                continue;
+            }
             let (mode, autocommit) = match self.rng.random_range(0..20) {
                 0..3 => (TxnMode::Optimistic, true),
                 3..4 => (TxnMode::Optimistic, false),
@@ -140,6 +151,25 @@ impl Session {
         }
         self.begin_with(options, Isolation::RepeatableRead).await.upsert(0).await;
         sleep_ms(1).await;
+    }
+
+    /// Updates a range in two transactions, so that the second finds the committed locks of the first.
+    pub(super) async fn update_range_twice(&mut self) {
+        let start = self.rng.random_range(0..=ROWS - UPDATED_RANGE_ROWS);
+        for _ in 0..2 {
+            let mut running = self.begin(TxnMode::Pessimistic, false, Isolation::RepeatableRead).await;
+            if running.run_statement(Statement::UpdateRange(start)).await {
+                running.end().await;
+            } else {
+                running.roll_back().await;
+            }
+        }
+        sleep_ms(1).await;
+    }
+
+    /// One session of each client runs large transactions.
+    fn runs_large_transactions(&self) -> bool {
+        self.id % 3 == 2
     }
 
     /// Runs a transaction with only snapshot reads, of which followers serve many.
@@ -237,8 +267,7 @@ impl Session {
             lazy: mode == TxnMode::Optimistic && autocommit,
             pooled_start: mode == TxnMode::Pessimistic && !autocommit && self.id % 3 == 1,
             lock_wait_ms: Some(1_000),
-            // One session of each client runs large transactions.
-            spill: (self.id % 3 == 2).then(SpillConfig::tiny),
+            spill: self.runs_large_transactions().then(SpillConfig::tiny),
             ..TxnOptions::default()
         }
     }
@@ -391,6 +420,11 @@ impl RunningTxn<'_> {
                 sleep_ms(self.random(10..300) as u64).await;
             }
         }
+        self.end().await;
+    }
+
+    /// Commits or rolls back, at times as an XA transaction.
+    async fn end(mut self) {
         let may_prepare = !self.autocommit
             && !self.is_optimistic()
             && self.txn.is_dirty()
@@ -590,6 +624,11 @@ impl RunningTxn<'_> {
             Statement::SnapshotRead => {
                 return if self.chance(0.4) { self.snapshot_scan().await } else { self.snapshot_get().await };
             }
+            Statement::UpdateRange(start) => {
+                let wait = LockWait::TimeoutMs(200);
+                self.update_range(start, wait).await?;
+                return self.txn.locker().lock_writes(wait).await;
+            }
             Statement::Upsert(row) => {
                 let wait = LockWait::TimeoutMs(60);
                 self.insert(row, wait).await?;
@@ -613,7 +652,8 @@ impl RunningTxn<'_> {
                 self.select_rows(&rows, choice < 4, wait).await?;
             }
             _ if is_scan && self.txn.is_large() && self.locks_gaps() && self.chance(0.5) => {
-                self.update_range(wait).await?;
+                let start = self.random(0..ROWS - UPDATED_RANGE_ROWS + 1);
+                self.update_range(start, wait).await?;
             }
             _ if is_scan => {
                 let rows = self.locking_scan(false, wait).await?;
@@ -635,9 +675,8 @@ impl RunningTxn<'_> {
 
     /// A large `UPDATE`, which locks its rows as a whole range and postpones the locks of their index
     /// entries.
-    async fn update_range(&mut self, wait: LockWait) -> Result<()> {
-        let start = self.random(0..ROWS - 5);
-        let rows = start..start + 6;
+    async fn update_range(&mut self, start: Row, wait: LockWait) -> Result<()> {
+        let rows = start..start + UPDATED_RANGE_ROWS;
         let range = KeySpace::Rows.range(&rows);
         let is_whole = self.txn.locker().try_lock_ranges(vec![range.clone()], false).await?;
         self.log(&format!("update rows {rows:?}, locked as a whole {is_whole}"));

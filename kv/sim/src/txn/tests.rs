@@ -1,20 +1,20 @@
 //! Seeded runs of the transaction simulation, and tests that it detects planted bugs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use rutile_client::LockWait;
 use rutile_kv_engine::{Cf, IterOptions};
 use rutile_proto::key::{data_key, txn_pd_key};
 
 use super::checker::AnomalyKind;
-use super::cluster::{ClientOptions, Cluster, FaultMix, Report, STORES, run};
+use super::cluster::{ClientOptions, ClientProcess, Cluster, FaultMix, Report, STORES, run};
 use super::outcomes::read_records;
 use super::paths::Action::Insert;
-use super::paths::{Kind, Program};
+use super::paths::{Action, Kind, Program};
 use super::recovery::RecoveryBranch;
 use super::schedule::{Runner, Schedule};
-use super::table::{KeySpace, Row};
+use super::table::{KeySpace, ROWS, Row};
 use super::transport::Bug;
 use crate::raft_tests::{print_replay_command, replayable, seeds};
 use crate::world::MS;
@@ -124,6 +124,39 @@ fn records_include_a_commit_that_no_store_has_answered() {
     let records = cluster.with_session(|session| async move { read_records(&session.network).await });
     let keys: Vec<_> = records.unwrap().into_iter().map(|record| record.key).collect();
     assert_eq!(keys, [KeySpace::Rows.key(0), KeySpace::Rows.key(3)]);
+}
+
+/// Random runs seldom have a full table and two large transactions in a row.
+#[test]
+#[cfg_attr(not(test_build), ignore = "needs the test build")]
+fn range_locks_pass_the_locks_of_large_commits() {
+    static INSERTS: LazyLock<Vec<Action>> = LazyLock::new(|| (0..ROWS).map(Insert).collect());
+    const LARGE_SESSIONS: [usize; 3] = [2, 5, 8];
+    let seeds = seeds("1-8");
+    let mut passes = 0;
+    for seed in seeds.iter().copied() {
+        let mut cluster = Cluster::new(seed, FaultMix::RegionChanges, None);
+        cluster.with_session(|mut session| async move {
+            session.run_program(Program::new(Kind::Pessimistic, &INSERTS), LockWait::NoWait).await;
+        });
+        let start = |id| {
+            cluster.spawn(ClientOptions { id, ..Default::default() }, |mut session| async move {
+                for _ in 0..6 {
+                    Box::pin(session.update_range_twice()).await;
+                }
+            })
+        };
+        let clients = LARGE_SESSIONS.map(start);
+        cluster.clients.extend(clients);
+        cluster.run_until("the updates have ended", |cluster| {
+            !cluster.clients.iter().any(ClientProcess::is_running)
+        });
+        passes += cluster.network.counts().get("range lock over committed locks").copied().unwrap_or(0);
+        let (_, anomalies) = cluster.check();
+        assert!(anomalies.is_empty(), "seed {seed}: {anomalies:?}");
+    }
+    println!("{passes} range locks have passed committed locks");
+    assert!(passes >= seeds.len() as u64, "only {passes} range locks have passed committed locks");
 }
 
 /// Asserts that some seed finds one of the `expected` anomalies with the bug, and nothing without it.

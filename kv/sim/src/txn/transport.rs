@@ -26,6 +26,8 @@ use super::network::{Delivery, Network, Request, sleep_ms};
 use super::recovery::RecoveryBranch;
 
 const FEED_POLL_INTERVAL_MS: u64 = 10;
+/// The locks of a large transaction take this long to resolve, as if there were many of them.
+const SPAN_RESOLUTION_MS: u64 = 50;
 
 /// A bug that a test plants to verify that the simulation detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,6 +178,11 @@ impl Transport for SimTransport {
         };
         if delivery == Delivery::RequestLost {
             return Err(TransportError::unknown("connection lost"));
+        }
+        if self.gate.is_none()
+            && matches!(&request, StoreRequest::ResolveLock(span) if span.page_start.is_some())
+        {
+            sleep_ms(SPAN_RESOLUTION_MS).await;
         }
         if changes_locks(&request) {
             self.network.sent.lock().push((store, request.clone()));
