@@ -184,6 +184,7 @@ async fn range_lock_that_has_passed_committed_locks_can_be_prepared() {
 async fn write_under_a_range_lock_after_a_large_commit(prepares: bool) {
     let playground = playground(|_| ()).await;
     let (transport, client) = HoldingTransport::connect(&playground).await;
+    client.refresh_release().await.unwrap();
     let spill = Some(SpillConfig { chunk_keys: 500, ..SpillConfig::tiny() });
     // The next transaction has started first, so only the range lock orders it after the large one.
     let next = client.begin(TxnOptions { spill, ..pessimistic() }).await.unwrap();

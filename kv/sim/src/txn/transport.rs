@@ -122,7 +122,13 @@ impl SimTransport {
                 PdResponse::GetRegionById(located(pd.region(RegionId(request.region_id))))
             }
             PdRequest::GetMembers(_) => {
-                PdResponse::GetMembers(pdpb::GetMembersResponse { keeps_leases: true, ..Default::default() })
+                // TiKV's PD records no release.
+                let is_foreign = self.release == Release::FOREIGN;
+                PdResponse::GetMembers(pdpb::GetMembersResponse {
+                    keeps_leases: true,
+                    cluster_release: if is_foreign { String::new() } else { self.release.to_string() },
+                    ..Default::default()
+                })
             }
             PdRequest::RenewLease(request) => PdResponse::RenewLease(self.network.renew_lease(request)),
             PdRequest::GetGcSafePoint(_) => PdResponse::GetGcSafePoint(pdpb::GetGcSafePointResponse {

@@ -12,6 +12,7 @@ use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::lock_read_request::{OnConflict, Scan};
 use rutile_proto::kvrpcpb::{LockInfo, RangeLock};
 use rutile_proto::lock::is_of_large_txn;
+use rutile_proto::release::Release;
 
 use super::diagnostics::RequestRecorder;
 use super::unrecorded::UnrecordedLocks;
@@ -29,6 +30,8 @@ const REQUEST_KEYS_MAX: usize = 4096;
 /// Factor by which a request grows if the transaction's own writes hid everything that the previous request
 /// returned.
 const REQUEST_GROWTH: usize = 4;
+/// The first release whose stores let a range lock pass committed locks.
+const PASSES_COMMITTED_LOCKS: Release = Release(0, 6, 0);
 /// Maximum size of the values in each of several ranges that are read at once.
 const SHORT_RANGE_BYTES_MAX: usize = 256 << 10;
 
@@ -700,7 +703,7 @@ pub(super) fn try_lock_ranges(
     })
 }
 
-/// How a range lock treats the locks that a large transaction has left after its commit.
+/// The way a range lock handles the unresolved locks of a large, committed transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum CommittedLocks {
     /// They are turned into versions first, which costs as much as writing their rows.
@@ -742,6 +745,7 @@ pub(super) async fn try_lock_range(
         if let Some(Obstacle { lock, .. }) = fetched.obstacle {
             // A store that reports a listed transaction again cannot pass its locks.
             if committed_locks == CommittedLocks::Pass
+                && *owner.core.release.read() >= PASSES_COMMITTED_LOCKS
                 && is_of_large_txn(&lock)
                 && !lock.use_async_commit
                 && lock.shared_lock_infos.is_empty()
