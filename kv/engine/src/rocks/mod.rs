@@ -672,7 +672,10 @@ fn table_options(cf: Cf, cache: Option<&Cache>) -> Options {
         options.set_bottommost_compression_type(DBCompressionType::Zstd);
         // RocksDB's default window and strategy, level 1, and no dictionary.
         options.set_bottommost_compression_options(-14, 1, 0, 0, true);
-        // A cache miss then loads 4 KiB of an index or a filter instead of all of it.
+    }
+    if cf != Cf::Raft {
+        // A cache miss then loads 4 KiB of an index or a filter instead of all of it. The filter of a file of
+        // released locks takes megabytes, which may be more than a shard of the cache holds.
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_partition_filters(true);
         table.set_metadata_block_size(4096);
