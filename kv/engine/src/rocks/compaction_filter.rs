@@ -97,6 +97,8 @@ impl CompactionFilterFactory for GcFilterFactory {
     type Filter = GcFilter;
 
     fn create(&mut self, _: CompactionFilterContext) -> GcFilter {
+        // No other code of the store runs on RocksDB's compaction threads.
+        super::disable_perf_counters();
         GcFilter::new(*self.0.lock())
     }
 

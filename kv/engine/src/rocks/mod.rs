@@ -156,6 +156,12 @@ impl Inner {
     }
 }
 
+/// Turns off RocksDB's performance counters on the calling thread. They are on by default, nothing reads them,
+/// and each comparison of two keys would update one.
+fn disable_perf_counters() {
+    rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::Disable);
+}
+
 impl Engine {
     /// Opens or creates the engine in `dir`.
     ///
@@ -304,6 +310,7 @@ impl Engine {
         if !batch.gap_changes.is_empty() {
             return self.write_with_gaps(batch);
         }
+        disable_perf_counters();
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.inner.db.write_opt(batch.batch, &options).map_err(|e| self.inner.halt(e))?;

@@ -217,6 +217,7 @@ impl EngineSnapshot {
 /// Returns the options of a read. One that `is_cache_only` fails as incomplete instead of reading from the
 /// disk.
 fn read_options(is_cache_only: bool) -> ReadOptions {
+    super::disable_perf_counters();
     let mut options = ReadOptions::default();
     if is_cache_only {
         options.set_read_tier(ReadTier::BlockCache);
