@@ -269,6 +269,16 @@ impl<V> KeyMap<V> {
         Some((&mut leaf.values[usize::from(leaf.order[index])], is_equal))
     }
 
+    /// Returns the map's own cursor.
+    pub(super) fn cursor(&self) -> Cursor {
+        self.cursor
+    }
+
+    /// Makes the next [`KeyMap::seek_mut`] begin where an earlier one has ended.
+    pub(super) fn set_cursor(&mut self, cursor: Cursor) {
+        self.cursor = cursor;
+    }
+
     pub(super) fn get_mut(&mut self, key: &[u8]) -> Option<&mut V> {
         self.seek_mut(key).and_then(|(value, is_equal)| is_equal.then_some(value))
     }

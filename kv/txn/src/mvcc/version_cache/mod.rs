@@ -136,8 +136,8 @@ struct CacheState {
     read_ts_min: Timestamp,
     /// Total size of the entries.
     bytes: usize,
-    /// Changes that were announced but are not yet visible.
-    changes: Vec<(CacheKey, CacheChange)>,
+    /// Changes that were announced but are not yet visible, each with the position at which its key was found.
+    changes: Vec<(CacheKey, CacheChange, Cursor)>,
     /// The number of changes in the previous write batch, which the next one probably has too.
     last_change_count: usize,
     /// Incremented whenever the cache is cleared.
@@ -655,7 +655,7 @@ impl VersionCache {
             }
         }
         state.read_ts_min = state.read_ts_min.max(chunk.removed_at);
-        let pending = state.changes.iter().map(|(key, _)| key);
+        let pending = state.changes.iter().map(|(key, ..)| key);
         let changed: Vec<CacheKey> = state.changed_during_fill.iter().chain(pending).cloned().collect();
         for key in changed.into_iter().filter(|key| key[..] >= *from && key[..] < chunk.to[..]) {
             let unknown = Entry { continuous: true, ..Entry::default() };
@@ -767,7 +767,11 @@ impl RecordObserver for VersionCache {
         if state.changes.is_empty() {
             state.changes.reserve(state.last_change_count.min(new_keys_max()));
         }
-        state.changes.push((CacheKey::from_slice(key), change.unwrap_or(CacheChange::Unknown)));
+        state.changes.push((
+            CacheKey::from_slice(key),
+            change.unwrap_or(CacheChange::Unknown),
+            state.entries.cursor(),
+        ));
     }
 
     fn on_visible(&self) {
@@ -782,11 +786,12 @@ impl RecordObserver for VersionCache {
         }
         let before = state.bytes;
         state.last_change_count = state.changes.len();
-        for (key, change) in std::mem::take(&mut state.changes) {
+        for (key, change, cursor) in std::mem::take(&mut state.changes) {
             state.recent_changes.record(&key);
             if state.is_filling {
                 state.changed_during_fill.push(key.clone());
             }
+            state.entries.set_cursor(cursor);
             if let Some(entry) = state.entries.get_mut(&key) {
                 let bytes = entry.bytes(&key);
                 // A rollback can rewrite an old version, beneath a deletion of which a fill has kept no

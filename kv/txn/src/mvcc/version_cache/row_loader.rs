@@ -108,7 +108,7 @@ impl RowLoader {
         if state.generation != self.generation
             || state.recent_changes.may_have_changed(key, self.created_at)
             || state.changes.len() > PENDING_CHANGES_MAX
-            || state.changes.iter().any(|(changed, _)| changed[..] == *key)
+            || state.changes.iter().any(|(changed, ..)| changed[..] == *key)
         {
             return;
         }
