@@ -331,7 +331,10 @@ impl MemBuffer {
     ///
     /// Returns `Error::AlreadyExists` if the buffer already holds a value for the key.
     pub fn insert(&mut self, key: Bytes, value: Bytes, known_absent: bool) -> Result<()> {
-        let old = self.newest(&key).map(|old| (old.value.is_some(), old.must_not_exist));
+        // Ascending keys, as in most multi-row inserts, need no search.
+        let is_new = !self.is_spilled() && self.entries.last_key_value().is_none_or(|(last, _)| *last < key);
+        let old = if is_new { None } else { self.newest(&key) };
+        let old = old.map(|old| (old.value.is_some(), old.must_not_exist));
         let (exists, must_not_exist) = old.unwrap_or((false, !known_absent));
         if exists {
             return Err(Error::AlreadyExists { key });
