@@ -17,7 +17,7 @@ use crate::lock_manager::mode::LockMode;
 use crate::lock_manager::span::{KeySpan, successor};
 use crate::mvcc::deleted_keys::{DeletedRun, record_run};
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::Lock;
+use crate::mvcc::lock::LockRef;
 use crate::mvcc::newest_scanner::NewestScanner;
 
 /// Maximum number of keys, existing or deleted, that one request reads.
@@ -267,7 +267,7 @@ fn contended_keys(
     last: &mut Option<Bytes>,
 ) -> Result<Vec<Key>> {
     let extent = props.through(range, last.as_ref()).encoded();
-    let may_block = |lock: &Lock| {
+    let may_block = |lock: &LockRef<'_>| {
         lock.start_ts != props.start_ts
             && !(lock.shared && props.shared)
             && !passed_txns.contains(&lock.start_ts.0)

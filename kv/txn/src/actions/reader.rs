@@ -3,6 +3,7 @@
 use std::ops::{Deref, DerefMut};
 
 use rutile_kv_engine::{Cf, IterOptions, in_unit_tests};
+use rutile_kv_raftstore::RegionIterator;
 use rutile_proto::ids::Timestamp;
 
 use crate::error::Result;
@@ -10,7 +11,7 @@ use crate::lock_manager::lock_wait::LockWaitQueues;
 use crate::lock_manager::memory_locks::RegionView;
 use crate::lock_manager::span::KeySpan;
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::{Lock, parse_locks};
+use crate::mvcc::lock::{Lock, LockRef, has_lock, parse_locks};
 use crate::mvcc::reader::MvccReader;
 use crate::mvcc::write::WriteType;
 
@@ -47,6 +48,30 @@ pub struct FoundLock {
     pub lock: Lock,
     /// The lock exists only on the leader and is not replicated.
     pub in_memory: bool,
+}
+
+/// Reads the locks of ascending keys with one pass over storage, instead of a lookup for each key.
+pub struct LockCursor {
+    stored: RegionIterator,
+    memory: RegionView,
+}
+
+impl LockCursor {
+    /// Returns the locks on `key`, in memory and persisted. The key must be greater than the previous one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or the lock record is corrupt.
+    pub fn advance_to(&mut self, key: &Key) -> crate::mvcc::Result<impl Iterator<Item = FoundLock> + use<>> {
+        while self.stored.valid() && self.stored.key() < key.encoded() {
+            self.stored.next()?;
+        }
+        let is_stored = self.stored.valid() && self.stored.key() == key.encoded();
+        let stored = if is_stored { parse_locks(self.stored.value())? } else { Vec::new() };
+        let stored = stored.into_iter().map(|lock| FoundLock { lock, in_memory: false });
+        let in_memory = self.memory.get(key.encoded()).into_iter();
+        Ok(stored.chain(in_memory.map(|lock| FoundLock { lock, in_memory: true })))
+    }
 }
 
 /// Reads locks from both memory and storage. Dereferences to an [`MvccReader`] for versions.
@@ -99,7 +124,7 @@ impl CommandReader {
         span: &KeySpan,
         reverse: bool,
         limit: usize,
-        filter: impl Fn(&Lock) -> bool,
+        filter: impl Fn(&LockRef<'_>) -> bool,
     ) -> crate::mvcc::Result<(Vec<Key>, Option<Key>)> {
         let mut keys = Vec::new();
         for encoded in self.memory.locked_keys(span, reverse, limit, &filter) {
@@ -114,7 +139,7 @@ impl CommandReader {
         let mut valid = if reverse { cursor.seek_to_last()? } else { cursor.seek_to_first()? };
         let mut passed = 0;
         while valid && keys.len() < len_max {
-            if parse_locks(cursor.value())?.iter().any(&filter) {
+            if has_lock(cursor.value(), &filter)? {
                 keys.push(Key::from_encoded(cursor.key())?);
             } else {
                 passed += 1;
@@ -167,6 +192,20 @@ impl CommandReader {
             locks.extend(stored.into_iter().map(|lock| FoundLock { lock, in_memory: false }));
         }
         Ok(locks)
+    }
+
+    /// Returns a cursor for the locks of sorted keys.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read.
+    pub fn lock_cursor(&self, keys: &[Key]) -> crate::mvcc::Result<LockCursor> {
+        let lower = keys.first().map_or_else(Vec::new, |key| key.encoded().to_vec());
+        let upper = keys.last().map_or_else(Vec::new, |key| [key.encoded(), &[0]].concat());
+        let mut stored =
+            self.mvcc.snapshot().iter(Cf::Lock, IterOptions { lower, upper, ..IterOptions::default() });
+        stored.seek_to_first()?;
+        Ok(LockCursor { stored, memory: self.memory.clone() })
     }
 
     /// Returns the lock of transaction `start_ts` on `key`, or else any other transaction's lock.

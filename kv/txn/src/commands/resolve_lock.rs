@@ -4,9 +4,9 @@
 //! region take turns at that, so a statement that meets the locks shares the work of their owner instead of
 //! repeating it.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use ahash::AHashMap;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_base::future::boxed;
@@ -28,7 +28,7 @@ const BATCH_KEYS_MAX: usize = 2048;
 const BATCHES_MAX: usize = 8;
 
 /// The commit timestamps of transactions by their start timestamps. Zero stands for a rollback.
-type Statuses = HashMap<Timestamp, Timestamp>;
+type Statuses = AHashMap<Timestamp, Timestamp>;
 
 /// Commits or rolls back the locks of transactions whose status is known, on the given keys, in one page of
 /// the region or in all of it. That may take many writes, so a request that fails may have resolved some of
@@ -55,7 +55,7 @@ pub fn resolve_lock_where<'a>(
         let statuses: Statuses = if req.start_version == 0 {
             req.txn_infos.iter().map(|t| (Timestamp(t.txn), Timestamp(t.status))).collect()
         } else {
-            HashMap::from([(Timestamp(req.start_version), Timestamp(req.commit_version))])
+            AHashMap::from([(Timestamp(req.start_version), Timestamp(req.commit_version))])
         };
         for (start_ts, commit_ts) in statuses.iter().filter(|(_, commit_ts)| !commit_ts.is_zero()) {
             check_commit_ts(*start_ts, *commit_ts)?;
@@ -88,8 +88,10 @@ pub fn resolve_lock_where<'a>(
             let LockPage { locks, rest } = find_page(scheduler, &ctx, start, Arc::clone(&statuses)).await?;
             // The start of the next page reveals the last key of this page, so that key must pass the filter.
             let may_stop = req.page_start.is_some() && locks.last().is_some_and(|(key, _)| filter(key.raw()));
-            let found: Vec<Key> =
+            let mut found: Vec<Key> =
                 locks.into_iter().map(|(key, _)| key).filter(|key| filter(key.raw())).collect();
+            // A key may have the shared locks of several of the transactions.
+            found.dedup();
             let mut writes = Vec::new();
             for batch in found.chunks(BATCH_KEYS_MAX) {
                 writes.push(resolve_adjacent_keys(scheduler, &ctx, batch, &statuses));
@@ -144,17 +146,14 @@ async fn resolve_adjacent_keys(
     keys: &[Key],
     statuses: &Statuses,
 ) -> Result<()> {
-    let Some(first) = keys.first() else { return Ok(()) };
-    let Some(last) = keys.last() else { return Ok(()) };
-    let end = [last.encoded(), &[0]].concat();
     scheduler
         .run(ctx, keys, |txn, reader| {
-            let locks =
-                reader.find_locks(first.encoded(), &end, 0, |lock| statuses.contains_key(&lock.start_ts))?;
-            for (key, found) in locks {
-                // The other keys are not latched.
-                if keys.binary_search(&key).is_ok() {
-                    resolve_found_lock(txn, reader, &key, &found, statuses[&found.lock.start_ts])?;
+            let mut locks = reader.lock_cursor(keys)?;
+            for key in keys {
+                for found in locks.advance_to(key)? {
+                    if let Some(commit_ts) = statuses.get(&found.lock.start_ts) {
+                        resolve_found_lock(txn, reader, key, &found, *commit_ts)?;
+                    }
                 }
             }
             Ok(())

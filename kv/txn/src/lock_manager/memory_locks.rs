@@ -31,7 +31,7 @@ use super::range_locks::{RangeLockId, RangeLockTable};
 use super::span::KeySpan;
 use crate::error::{Error, Result};
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::{KeyLocks, Lock, locks_to_bytes, parse_locks};
+use crate::mvcc::lock::{KeyLocks, Lock, LockRef, has_lock, locks_to_bytes, parse_locks};
 
 /// Memory quota of key locks on a large machine.
 const MEMORY_BYTES_MAX: usize = 256 << 20;
@@ -464,12 +464,12 @@ impl RegionView {
         span: &KeySpan,
         reverse: bool,
         limit: usize,
-        filter: impl Fn(&Lock) -> bool,
+        filter: impl Fn(&LockRef<'_>) -> bool,
     ) -> Vec<Vec<u8>> {
+        let passes = |stored: &[u8]| has_lock(stored, &filter).expect("in-memory locks are well-formed");
         self.with_locks(|locks| {
             let range = locks.range::<[u8], _>(span.bounds());
-            let keys =
-                range.filter(|(_, stored)| decode(stored).iter().any(&filter)).map(|(key, _)| key.to_vec());
+            let keys = range.filter(|(_, stored)| passes(stored)).map(|(key, _)| key.to_vec());
             if reverse { keys.rev().take(limit).collect() } else { keys.take(limit).collect() }
         })
         .unwrap_or_default()

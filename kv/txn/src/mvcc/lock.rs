@@ -7,6 +7,8 @@
 //! A key may instead hold the shared locks of several transactions: `H`, followed by each lock in the same
 //! layout as compact bytes. Shared locks never block reads.
 
+use std::convert::identity;
+
 use bytes::Bytes;
 use rutile_proto::codec::{self, CodecError};
 use rutile_proto::ids::{GrantId, LeaseId, Timestamp};
@@ -75,17 +77,20 @@ impl LockType {
     }
 }
 
-/// A lock on one key.
+/// A lock whose keys and value are borrowed from its record. Scans use it to examine locks without copying.
+pub type LockRef<'a> = Lock<&'a [u8]>;
+
+/// A lock on one key. `B` is the type of its byte strings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lock {
+pub struct Lock<B = Bytes> {
     pub lock_type: LockType,
     /// Primary key of the transaction, in request form.
-    pub primary: Bytes,
+    pub primary: B,
     pub start_ts: Timestamp,
     /// TTL in milliseconds, measured from the physical part of `start_ts`.
     pub ttl: u64,
     /// The value, if it is short enough to be [inlined](super::inline_value).
-    pub short_value: Option<Bytes>,
+    pub short_value: Option<B>,
     /// Zero for optimistic transactions.
     pub for_update_ts: Timestamp,
     /// Number of the transaction's keys in this region.
@@ -94,7 +99,7 @@ pub struct Lock {
     pub min_commit_ts: Timestamp,
     pub use_async_commit: bool,
     /// The secondary keys of an async-commit transaction, in request form. Set only on the primary lock.
-    pub secondaries: Vec<Bytes>,
+    pub secondaries: Vec<B>,
     /// Start timestamps of other transactions rolled back on this key while it was locked.
     pub rollback_ts: Vec<Timestamp>,
     /// Whether this pessimistic lock was acquired although a newer version existed.
@@ -110,10 +115,8 @@ pub struct Lock {
     pub is_prepared: bool,
 }
 
-impl Lock {
-    /// Creates a lock with no optional fields set.
-    #[must_use]
-    pub fn new(lock_type: LockType, primary: Bytes, start_ts: Timestamp, ttl: u64) -> Self {
+impl<B> Lock<B> {
+    fn without_options(lock_type: LockType, primary: B, start_ts: Timestamp, ttl: u64) -> Self {
         Lock {
             lock_type,
             primary,
@@ -144,6 +147,80 @@ impl Lock {
     #[must_use]
     pub fn is_expired(&self, current_ts: Timestamp) -> bool {
         self.start_ts.physical_ms().saturating_add(self.ttl) < current_ts.physical_ms()
+    }
+
+    /// Returns whether this lock blocks a snapshot read at `read_ts`.
+    ///
+    /// `bypass` holds the start timestamps of locks that the reader can ignore.
+    #[must_use]
+    pub fn blocks_read(&self, read_ts: Timestamp, bypass: &[u64]) -> bool {
+        if matches!(self.lock_type, LockType::Lock | LockType::Pessimistic)
+            || self.start_ts > read_ts
+            || self.min_commit_ts > read_ts
+        {
+            return false;
+        }
+        !bypass.contains(&self.start_ts.0)
+    }
+
+    /// Parses the format written by [`Lock::to_bytes`], and passes each byte string through `convert`.
+    fn parse_with<'a>(mut input: &'a [u8], convert: impl Fn(&'a [u8]) -> B) -> Result<Self, CodecError> {
+        let input = &mut input;
+        let lock_type = LockType::from_byte(decode_u8(input)?).ok_or(CodecError::InvalidPadding)?;
+        let primary = convert(decode_compact_bytes(input)?);
+        let start_ts = Timestamp(decode_var_u64(input)?);
+        let ttl = if input.is_empty() { 0 } else { decode_var_u64(input)? };
+        let mut lock = Lock::without_options(lock_type, primary, start_ts, ttl);
+        while !input.is_empty() {
+            match decode_u8(input)? {
+                tag @ (inline_value::TAG_SHORT | inline_value::TAG_LONG) => {
+                    lock.short_value = Some(convert(inline_value::decode(tag, input)?));
+                }
+                TAG_FOR_UPDATE_TS => lock.for_update_ts = Timestamp(codec::decode_u64(input)?),
+                TAG_TXN_SIZE => lock.txn_size = codec::decode_u64(input)?,
+                TAG_MIN_COMMIT_TS => lock.min_commit_ts = Timestamp(codec::decode_u64(input)?),
+                TAG_LEASE => lock.lease = LeaseId(codec::decode_u64(input)?),
+                TAG_GRANT => lock.grant = GrantId(codec::decode_u64(input)?),
+                TAG_ASYNC_COMMIT => {
+                    lock.use_async_commit = true;
+                    for _ in 0..decode_var_u64(input)? {
+                        lock.secondaries.push(convert(decode_compact_bytes(input)?));
+                    }
+                }
+                TAG_ROLLBACK_TS => {
+                    for _ in 0..decode_var_u64(input)? {
+                        lock.rollback_ts.push(Timestamp(codec::decode_u64(input)?));
+                    }
+                }
+                TAG_LOCKED_WITH_CONFLICT => lock.locked_with_conflict = true,
+                TAG_PREPARED => lock.is_prepared = true,
+                // An unknown field from a newer format cannot be skipped safely.
+                _ => return Err(CodecError::InvalidPadding),
+            }
+        }
+        Ok(lock)
+    }
+}
+
+impl<'a> LockRef<'a> {
+    /// Like [`Lock::parse_exclusive`], without copying.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the record is malformed.
+    pub fn borrow_exclusive(stored: &'a [u8]) -> Result<Option<Self>, CodecError> {
+        if stored.first() == Some(&SHARED) {
+            return Ok(None);
+        }
+        Lock::parse_with(stored, identity).map(Some)
+    }
+}
+
+impl Lock {
+    /// Creates a lock with no optional fields set.
+    #[must_use]
+    pub fn new(lock_type: LockType, primary: Bytes, start_ts: Timestamp, ttl: u64) -> Self {
+        Lock::without_options(lock_type, primary, start_ts, ttl)
     }
 
     /// Encodes an exclusive lock. See [`locks_to_bytes`] for shared locks.
@@ -207,41 +284,8 @@ impl Lock {
     /// # Errors
     ///
     /// Fails if the record is truncated or has an unknown type or tag.
-    pub fn parse(mut input: &[u8]) -> Result<Self, CodecError> {
-        let input = &mut input;
-        let lock_type = LockType::from_byte(decode_u8(input)?).ok_or(CodecError::InvalidPadding)?;
-        let primary = Bytes::copy_from_slice(decode_compact_bytes(input)?);
-        let start_ts = Timestamp(decode_var_u64(input)?);
-        let ttl = if input.is_empty() { 0 } else { decode_var_u64(input)? };
-        let mut lock = Lock::new(lock_type, primary, start_ts, ttl);
-        while !input.is_empty() {
-            match decode_u8(input)? {
-                tag @ (inline_value::TAG_SHORT | inline_value::TAG_LONG) => {
-                    lock.short_value = Some(Bytes::copy_from_slice(inline_value::decode(tag, input)?));
-                }
-                TAG_FOR_UPDATE_TS => lock.for_update_ts = Timestamp(codec::decode_u64(input)?),
-                TAG_TXN_SIZE => lock.txn_size = codec::decode_u64(input)?,
-                TAG_MIN_COMMIT_TS => lock.min_commit_ts = Timestamp(codec::decode_u64(input)?),
-                TAG_LEASE => lock.lease = LeaseId(codec::decode_u64(input)?),
-                TAG_GRANT => lock.grant = GrantId(codec::decode_u64(input)?),
-                TAG_ASYNC_COMMIT => {
-                    lock.use_async_commit = true;
-                    for _ in 0..decode_var_u64(input)? {
-                        lock.secondaries.push(Bytes::copy_from_slice(decode_compact_bytes(input)?));
-                    }
-                }
-                TAG_ROLLBACK_TS => {
-                    for _ in 0..decode_var_u64(input)? {
-                        lock.rollback_ts.push(Timestamp(codec::decode_u64(input)?));
-                    }
-                }
-                TAG_LOCKED_WITH_CONFLICT => lock.locked_with_conflict = true,
-                TAG_PREPARED => lock.is_prepared = true,
-                // An unknown field from a newer format cannot be skipped safely.
-                _ => return Err(CodecError::InvalidPadding),
-            }
-        }
-        Ok(lock)
+    pub fn parse(input: &[u8]) -> Result<Self, CodecError> {
+        Lock::parse_with(input, Bytes::copy_from_slice)
     }
 
     /// Builds the `LockInfo` reported to clients. `key` is in request form.
@@ -261,20 +305,6 @@ impl Lock {
             lease_id: self.lease.get(),
             ..LockInfo::default()
         }
-    }
-
-    /// Returns whether this lock blocks a snapshot read at `read_ts`.
-    ///
-    /// `bypass` holds the start timestamps of locks that the reader can ignore.
-    #[must_use]
-    pub fn blocks_read(&self, read_ts: Timestamp, bypass: &[u64]) -> bool {
-        if matches!(self.lock_type, LockType::Lock | LockType::Pessimistic)
-            || self.start_ts > read_ts
-            || self.min_commit_ts > read_ts
-        {
-            return false;
-        }
-        !bypass.contains(&self.start_ts.0)
     }
 }
 
@@ -308,6 +338,24 @@ pub fn parse_locks(stored: &[u8]) -> Result<KeyLocks, CodecError> {
         locks.push(Lock { shared: true, ..Lock::parse(decode_compact_bytes(&mut shared)?)? });
     }
     Ok(locks)
+}
+
+/// Returns whether a record written by [`locks_to_bytes`] has a lock that passes `filter`.
+///
+/// # Errors
+///
+/// Fails if a lock is malformed.
+pub fn has_lock(stored: &[u8], filter: impl Fn(&LockRef<'_>) -> bool) -> Result<bool, CodecError> {
+    let Some((&SHARED, mut shared)) = stored.split_first() else {
+        return Ok(filter(&Lock::parse_with(stored, identity)?));
+    };
+    while !shared.is_empty() {
+        let lock = Lock::parse_with(decode_compact_bytes(&mut shared)?, identity)?;
+        if filter(&Lock { shared: true, ..lock }) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Builds the `LockInfo` for all locks on a key. Shared locks are listed in `shared_lock_infos`, and the
@@ -353,6 +401,10 @@ mod tests {
         assert_eq!(stored, b"H\x08L\0\x01\0\x08L\0\x02\0");
         assert_eq!(parse_locks(&stored).unwrap()[..], both);
         assert_eq!(Lock::parse_exclusive(&stored).unwrap(), None);
+        for start_ts in 1..=3 {
+            let found = has_lock(&stored, |lock| lock.shared && lock.start_ts == Timestamp(start_ts));
+            assert_eq!(found.unwrap(), start_ts < 3);
+        }
         let exclusive = sample();
         assert_eq!(parse_locks(&locks_to_bytes(std::slice::from_ref(&exclusive))).unwrap()[..], [exclusive]);
         assert!(parse_locks(b"").is_err());

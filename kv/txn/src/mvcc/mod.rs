@@ -116,7 +116,7 @@ enum LockEffect {
     Block,
 }
 
-fn lock_effect(lock: &lock::Lock, options: &ReadOptions) -> LockEffect {
+fn lock_effect<B>(lock: &lock::Lock<B>, options: &ReadOptions) -> LockEffect {
     match options.isolation {
         kvrpcpb::IsolationLevel::Rc => LockEffect::Ignore,
         kvrpcpb::IsolationLevel::RcCheckTs => {

@@ -15,7 +15,7 @@ use rutile_proto::kvrpcpb::IsolationLevel;
 
 use super::deleted_keys::{DeletedRun, record_run};
 use super::key::{append_ts, split_ts};
-use super::lock::{Lock, LockType};
+use super::lock::{Lock, LockRef, LockType};
 use super::pair::{Arena, PairKey};
 use super::point_getter::VersionedValue;
 use super::reader::load_long_value;
@@ -49,6 +49,8 @@ pub struct MvccScanner {
     window_end: Option<Vec<u8>>,
     /// Number of write records in the next window.
     window_records: usize,
+    /// Whether the scan has met a lock of a committed transaction.
+    has_read_through: bool,
     started: bool,
     /// Buffer for the current key. After `visit`, it holds the last visited key.
     encoded: Vec<u8>,
@@ -96,6 +98,7 @@ impl MvccScanner {
             lock: None,
             window_end: None,
             window_records: window_records_min(),
+            has_read_through: false,
             started: false,
             encoded: Vec::with_capacity(64),
             arena: Arena::default(),
@@ -187,17 +190,11 @@ impl MvccScanner {
     ) -> std::result::Result<bool, E> {
         self.newer_seen = true;
         loop {
-            match self.next()? {
-                None => return Ok(false),
-                Some((_, Err(error))) => return Err(error.into()),
-                Some((key, Ok(version))) => {
-                    self.encoded.clear();
-                    codec::encode_bytes(&mut self.encoded, &key);
-                    self.visited = true;
-                    if !visitor(PairKey::Raw(&key), &version.value)? {
-                        return Ok(true);
-                    }
-                }
+            let Some(version) = self.next_version()? else { return Ok(false) };
+            let version = version?;
+            self.visited = true;
+            if !visitor(PairKey::Encoded(&self.encoded), &version.value)? {
+                return Ok(true);
             }
         }
     }
@@ -241,10 +238,10 @@ impl MvccScanner {
         let mut valid = locks.seek_to_first()?;
         self.newer_seen |= valid;
         while valid {
-            if let Some(lock) = Lock::parse_exclusive(locks.value())?
+            if let Some(lock) = LockRef::borrow_exclusive(locks.value())?
                 && lock_effect(&lock, &self.options) != LockEffect::Ignore
             {
-                return Err(lock_error(&lock, raw_key(locks.key())?, &self.options));
+                return Err(lock_error(&Lock::parse(locks.value())?, raw_key(locks.key())?, &self.options));
             }
             valid = locks.next()?;
         }
@@ -365,6 +362,12 @@ impl MvccScanner {
     /// Fails if storage cannot be read or a record is corrupt. Lock conflicts are returned inside the item.
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> Result<Option<ScanItem>> {
+        let Some(version) = self.next_version()? else { return Ok(None) };
+        Ok(Some((self.arena.raw_key(&self.encoded)?, version)))
+    }
+
+    /// Like [`MvccScanner::next`], but leaves the key in `encoded`.
+    fn next_version(&mut self) -> Result<Option<Result<VersionedValue>>> {
         if !self.started {
             self.started = true;
             self.position()?;
@@ -379,7 +382,7 @@ impl MvccScanner {
         item
     }
 
-    fn next_into(&mut self, encoded: &mut Vec<u8>) -> Result<Option<ScanItem>> {
+    fn next_into(&mut self, encoded: &mut Vec<u8>) -> Result<Option<Result<VersionedValue>>> {
         loop {
             encoded.clear();
             if self.has_left_window()?
@@ -411,11 +414,8 @@ impl MvccScanner {
             }
             match item {
                 None => {}
-                Some(Err(e @ (Error::KeyIsLocked(_) | Error::RcCheckTs(_)))) => {
-                    return Ok(Some((self.arena.raw_key(encoded)?, Err(e))));
-                }
+                Some(Ok(_) | Err(Error::KeyIsLocked(_) | Error::RcCheckTs(_))) => return Ok(item),
                 Some(Err(e)) => return Err(e),
-                Some(Ok(version)) => return Ok(Some((self.arena.raw_key(encoded)?, Ok(version)))),
             }
         }
     }
@@ -434,10 +434,12 @@ impl MvccScanner {
     /// cursor.
     ///
     /// A read through the locks of a committed transaction competes with their removal. Without a window,
-    /// each of its pages would step through all tombstones up to the first remaining lock.
+    /// each of its pages would step through all tombstones up to the first remaining lock. Windows cost a
+    /// second pass over the write records, so they end once the scan has reached such a lock. It may then step
+    /// through one run of tombstones that it does not need, in which the next page starts with windows again.
     fn open_window(&mut self, start: &[u8]) -> Result<()> {
         self.window_end = None;
-        if !self.options.access_locks.is_empty() && self.write.valid() {
+        if !self.options.access_locks.is_empty() && !self.has_read_through && self.write.valid() {
             let mut ahead = self.cursor(Cf::Write, start, None);
             let key = self.write.key();
             let mut valid = if self.reverse { ahead.seek_for_prev(key)? } else { ahead.seek(key)? };
@@ -496,30 +498,34 @@ impl MvccScanner {
     /// Evaluates the lock under the lock cursor and moves past it. The inner error applies to this key only.
     fn step_lock(&mut self, encoded: &[u8]) -> Result<Result<LockView>> {
         let cursor = self.lock.as_mut().expect("a locked key comes from the lock cursor");
-        let lock = Lock::parse_exclusive(cursor.value())?;
+        let lock = LockRef::borrow_exclusive(cursor.value())?;
+        let view = match lock.as_ref().map(|lock| (lock_effect(lock, &self.options), lock)) {
+            None | Some((LockEffect::Ignore, _)) => Ok(LockView::Committed),
+            Some((LockEffect::Block, _)) => {
+                Err(lock_error(&Lock::parse(cursor.value())?, raw_key(encoded)?, &self.options))
+            }
+            Some((LockEffect::ReadThrough, lock)) => {
+                self.has_read_through = true;
+                Ok(match lock.lock_type {
+                    LockType::Put => {
+                        let value = match lock.short_value {
+                            _ if self.options.key_only => Bytes::new(),
+                            Some(value) => self.arena.value(value),
+                            None => load_long_value(&self.snapshot, encoded, lock.start_ts)?,
+                        };
+                        LockView::Value(Some(VersionedValue { value, commit_ts: Timestamp::ZERO }))
+                    }
+                    LockType::Delete => LockView::Value(None),
+                    LockType::Lock | LockType::Pessimistic => LockView::Committed,
+                })
+            }
+        };
         if self.reverse {
             cursor.prev()?;
         } else {
             cursor.next()?;
         }
-        let Some(lock) = lock else { return Ok(Ok(LockView::Committed)) };
-        let raw = raw_key(encoded)?;
-        Ok(match lock_effect(&lock, &self.options) {
-            LockEffect::Ignore => Ok(LockView::Committed),
-            LockEffect::Block => Err(lock_error(&lock, raw, &self.options)),
-            LockEffect::ReadThrough => match lock.lock_type {
-                LockType::Put => {
-                    let value = match lock.short_value {
-                        _ if self.options.key_only => Bytes::new(),
-                        Some(value) => value,
-                        None => load_long_value(&self.snapshot, encoded, lock.start_ts)?,
-                    };
-                    Ok(LockView::Value(Some(VersionedValue { value, commit_ts: Timestamp::ZERO })))
-                }
-                LockType::Delete => Ok(LockView::Value(None)),
-                LockType::Lock | LockType::Pessimistic => Ok(LockView::Committed),
-            },
-        })
+        Ok(view)
     }
 
     /// Returns the visible version of the key under the write cursor and moves past the key.

@@ -21,7 +21,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::key::in_range;
 use rutile_proto::metapb;
 
-use crate::mvcc::lock::{Lock, LockType};
+use crate::mvcc::lock::{Lock, LockRef, LockType};
 
 /// Number of a transaction's keys in a region that are always listed. Tests use ranges almost at once.
 fn keys_per_txn_max() -> usize {
@@ -37,14 +37,14 @@ const IDLE_CAPACITY_MAX: usize = 1024;
 static TOTAL_KEYS: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns a timestamp at or below which this lock cannot commit.
-pub(super) fn bound(lock: &Lock) -> Timestamp {
+pub(super) fn bound<B>(lock: &Lock<B>) -> Timestamp {
     lock.start_ts.max(lock.min_commit_ts.prev())
 }
 
 /// Returns the bound of a persisted lock. Pessimistic locks have none, because their transactions take a
 /// commit timestamp after prewrite. Neither do shared locks, whose commits no read observes.
 fn stored_lock_bound(stored: &[u8]) -> Option<TrackedLock> {
-    match Lock::parse_exclusive(stored) {
+    match LockRef::borrow_exclusive(stored) {
         Ok(None) => None,
         Ok(Some(lock)) if lock.lock_type == LockType::Pessimistic => None,
         Ok(Some(lock)) => Some(TrackedLock { start_ts: lock.start_ts, bound: bound(&lock) }),

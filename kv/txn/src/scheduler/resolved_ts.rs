@@ -502,8 +502,8 @@ impl Resolver {
     fn is_unlocked(&self, state: &PeerStatus, max_ts: Timestamp) -> Option<bool> {
         // A lock may move from memory to storage, but never back.
         let memory = self.memory_locks.view(&state.region, state.term);
+        let in_memory = memory.locked_keys(&KeySpan::default(), false, 1, |lock| lock.start_ts <= max_ts);
         let is_old = |lock: &Lock| lock.start_ts <= max_ts;
-        let in_memory = memory.locked_keys(&KeySpan::default(), false, 1, is_old);
         let snapshot = self.raft.local_snapshot(&leader_context(&state.region, self.raft.store_id())).ok()?;
         let stored = MvccReader::new(snapshot).scan_locks(&[], &[], 1, is_old).ok()?;
         Some(in_memory.is_empty() && stored.is_empty() && memory.is_current())
