@@ -22,13 +22,15 @@ const NICENESS: i32 = 10;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Share of total CPU time that must be idle for speculative work to run.
 const IDLE_THRESHOLD: f64 = 0.1;
+/// Number of cores that a stream of background writes keeps busy, with applying, flushing and compacting.
+const WRITE_CORES: f64 = 2.0;
 
 /// A sample of the CPU time counters.
 #[derive(Clone, Copy)]
 struct CpuSample {
     sampled_at: Instant,
     times: CpuTimes,
-    has_idle_time: bool,
+    idle_share: f64,
 }
 
 /// The CPU time counters of the machine and of this process.
@@ -72,6 +74,7 @@ impl CpuTimes {
     }
 }
 
+static CORES: LazyLock<usize> = LazyLock::new(cpu::cores);
 static LAST_SAMPLE: Mutex<Option<CpuSample>> = Mutex::new(None);
 /// The CPU time of all calls of [`use_idle_cpu`], less the time for which they waited.
 static SPECULATIVE_NS: AtomicI64 = AtomicI64::new(0);
@@ -92,11 +95,14 @@ pub fn throttle() {
 /// [lower priority](lower_priority) count as idle, because others preempt them.
 #[must_use]
 pub fn has_idle_cpu() -> bool {
-    static CORES: LazyLock<usize> = LazyLock::new(cpu::cores);
+    recent_idle_share() >= IDLE_THRESHOLD
+}
 
+/// Returns the share of CPU time that has recently been idle.
+fn recent_idle_share() -> f64 {
     let mut last_sample = LAST_SAMPLE.lock();
     if let Some(sample) = last_sample.filter(|sample| sample.sampled_at.elapsed() < SAMPLE_INTERVAL) {
-        return sample.has_idle_time;
+        return sample.idle_share;
     }
     // If this process has a nice value itself, that time includes its own.
     // SAFETY: the call takes no pointers.
@@ -106,11 +112,10 @@ pub fn has_idle_cpu() -> bool {
         speculative_ns: SPECULATIVE_NS.load(Ordering::Relaxed),
         ..CpuTimes::parse(&std::fs::read_to_string("/proc/stat").unwrap_or_default(), is_nice_idle)
     };
-    let has_idle_time = last_sample.is_none_or(|last| {
-        times.idle_share(&last.times, last.sampled_at.elapsed(), *CORES) >= IDLE_THRESHOLD
-    });
-    *last_sample = Some(CpuSample { sampled_at: Instant::now(), times, has_idle_time });
-    has_idle_time
+    let idle_share =
+        last_sample.map_or(1.0, |last| times.idle_share(&last.times, last.sampled_at.elapsed(), *CORES));
+    *last_sample = Some(CpuSample { sampled_at: Instant::now(), times, idle_share });
+    idle_share
 }
 
 /// Runs speculative work that [`has_idle_cpu`] has allowed. Its CPU time counts as idle, or it would stop
@@ -122,6 +127,16 @@ pub fn use_idle_cpu<T>(work: impl FnOnce() -> T) -> T {
     let waited = start.elapsed().saturating_sub(used);
     SPECULATIVE_NS.fetch_add(used.as_nanos() as i64 - waited.as_nanos() as i64, Ordering::Relaxed);
     result
+}
+
+/// Waits while long statements run and leave too few cores for background writes, but not beyond `deadline`.
+///
+/// Turns would not limit such writes, because most of their CPU time is spent on other threads.
+pub async fn yield_to_long_statements(deadline: Instant) {
+    let lacks_cores = || recent_idle_share() * (*CORES as f64) < WRITE_CORES;
+    while cpu::has_long_statement() && Instant::now() < deadline && lacks_cores() {
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+    }
 }
 
 /// Runs CPU-bound work on a background thread of its own. The work continues if the future is dropped.

@@ -176,6 +176,11 @@ fn is_limited() -> bool {
     IS_LIMITED.load(Ordering::Relaxed)
 }
 
+/// Returns whether a long statement, or one of its requests, has used CPU time in the last second.
+pub(crate) fn has_long_statement() -> bool {
+    POLICY.lock().has_long_statement(Instant::now())
+}
+
 /// Returns the current state of the scheduler.
 #[must_use]
 pub fn usage() -> Usage {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::fair_queue::FairQueue;
-use super::group::Group;
+use super::group::{Group, background_group};
 
 /// The share of the cores that long work keeps beside any amount of short work.
 const LONG_SHARE_MIN: f64 = 0.15;
@@ -48,6 +48,8 @@ pub(super) struct Policy<T> {
     short_cores: f64,
     limited_until: Instant,
     shared_until: Instant,
+    /// The time until which a group other than that of background work is active.
+    statement_until: Instant,
     /// The group of the last charge, and the time until which it is active.
     active: Option<(Arc<Group>, Instant)>,
     /// The CPU time in the bucket. It grows only in [`Policy::advance`].
@@ -67,6 +69,7 @@ impl<T> Policy<T> {
             short_cores: 0.0,
             limited_until: now,
             shared_until: now,
+            statement_until: now,
             active: None,
             balance_seconds: 0.0,
             turns: VecDeque::new(),
@@ -99,6 +102,11 @@ impl<T> Policy<T> {
         self.queue.is_empty() && self.active.as_ref().is_none_or(|(_, until)| *until <= now)
     }
 
+    /// Returns whether a long statement has been charged lately.
+    pub fn has_long_statement(&self, now: Instant) -> bool {
+        now < self.statement_until
+    }
+
     /// Ends a round: chooses the mode, and fills the bucket.
     pub fn advance(&mut self, short: ShortWork, now: Instant) {
         let seconds = (now - self.advanced_at).as_secs_f64().max(1e-6);
@@ -128,6 +136,9 @@ impl<T> Policy<T> {
             && !Arc::ptr_eq(&previous, group)
         {
             self.shared_until = until;
+        }
+        if !Arc::ptr_eq(group, &background_group()) {
+            self.statement_until = now + ACTIVE_HOLD;
         }
         self.queue.charge(group, cpu);
         if self.mode == Mode::Limited {
@@ -252,6 +263,17 @@ mod tests {
         assert!(machine.run(2.0)[0] < 0.32);
         machine.policy.charge(&groups[0], Duration::from_secs(60), machine.now);
         assert!(machine.run(2.0)[0] > 0.27);
+    }
+
+    #[test]
+    fn background_work_does_not_count_as_a_long_statement() {
+        let Machine { mut policy, now } = Machine::new(&[]);
+        policy.charge(&background_group(), TICK, now);
+        assert!(!policy.has_long_statement(now));
+        policy.charge(&group("policy statement", 100), TICK, now);
+        policy.charge(&background_group(), TICK, now + TICK);
+        assert!(policy.has_long_statement(now + TICK));
+        assert!(!policy.has_long_statement(now + ACTIVE_HOLD));
     }
 
     #[test]

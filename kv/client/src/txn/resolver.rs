@@ -680,9 +680,28 @@ impl LockResolver {
     /// # Errors
     ///
     /// Fails if a region stays unavailable, or a store returns a key error.
-    pub async fn resolve_span(&self, lock_ts: u64, commit_version: u64, mut span: KeyRange) -> Result<()> {
+    async fn resolve_span(&self, lock_ts: u64, commit_version: u64, span: KeyRange) -> Result<()> {
+        let mut rest = Some(span);
+        while let Some(span) = rest {
+            rest = self.resolve_page(lock_ts, commit_version, span).await?;
+        }
+        Ok(())
+    }
+
+    /// Resolves one page of a finished transaction's locks, from the start of `span`, whose bounds are in PD
+    /// form. Returns the rest of the span, if any. A `commit_version` of 0 rolls the locks back.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, or a store returns a key error.
+    pub async fn resolve_page(
+        &self,
+        lock_ts: u64,
+        commit_version: u64,
+        span: KeyRange,
+    ) -> Result<Option<KeyRange>> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        while !span.is_empty() {
+        loop {
             let region = self.cluster.locate(&span.start, &mut backoff).await?;
             // TiKV knows no pages, and resolves the whole region.
             let request = ResolveLockRequest {
@@ -692,14 +711,13 @@ impl LockResolver {
             let sent = self.cluster.send(&region, request, |_| (), &mut backoff).await?;
             let SendOutcome::Response(response) = sent else { continue };
             check_resolved(response.error)?;
-            span.start = match response.next_page_start {
+            let start = match response.next_page_start {
                 Some(start) => start,
-                None if region.end_key().is_empty() => break,
+                None if region.end_key().is_empty() => return Ok(None),
                 None => region.end_key().clone(),
             };
-            backoff = Backoff::new(Backoff::WRITE_MS);
+            return Ok(Some(KeyRange::new(start, span.end)).filter(|rest| !rest.is_empty()));
         }
-        Ok(())
     }
 
     /// Removes pessimistic locks of one transaction. Unless the transaction has finished, all of the locks

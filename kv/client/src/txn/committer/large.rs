@@ -12,13 +12,14 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use rutile_base::cpu;
+use rutile_base::{background, cpu};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::kvrpcpb::Op;
@@ -31,13 +32,13 @@ use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::spill::MemoryCharge;
-use crate::txn::TxnMode;
 use crate::txn::context::TxnContext;
 use crate::txn::gate::CommitGate;
 use crate::txn::lock_owner::{LockOwner, LockSet};
 use crate::txn::mutations::{LargeWrites, TxnMutation};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::state::{LockPages, SharedProgress, TxnPhase, TxnState};
+use crate::txn::{TxnCore, TxnMode};
 
 /// Maximum number of chunks whose requests are in flight.
 const PARALLEL_CHUNKS: usize = 4;
@@ -45,6 +46,8 @@ const PARALLEL_CHUNKS: usize = 4;
 const THREAD_KEYS_MIN: usize = 1024;
 /// Maximum number of spans that are committed at the same time.
 const PARALLEL_SPANS: usize = 4;
+/// Maximum time after a commit for which its spans give way to long statements.
+const YIELD_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The first and the last prewritten key of each region, by the start key that the region had then.
 #[derive(Default)]
@@ -82,6 +85,8 @@ pub(super) struct Chunks {
     /// The start of the first chunk that no prewrite has included, or `None` once all chunks have been sent.
     unsent_from: Mutex<Option<Bytes>>,
     progress: SharedProgress,
+    /// The time at which the commit began.
+    started: Instant,
     _charge: MemoryCharge,
 }
 
@@ -130,6 +135,7 @@ impl Committer {
                 writes,
                 unsent_from: Mutex::new(Some(Bytes::new())),
                 progress: state.spill.progress.clone().unwrap_or_default(),
+                started: Instant::now(),
                 _charge: std::mem::take(&mut state.spill.charge),
             }));
             committer.run().await
@@ -156,6 +162,9 @@ impl Committer {
         let core = Arc::clone(&self.core);
         let start_ts = self.start_ts;
         core.resolver.on_committed(start_ts, commit_ts);
+        // The locks hold back resolved timestamps, so they are put off for no longer than the commit took.
+        let commit_time = self.chunks.as_ref().map_or(Duration::ZERO, |chunks| chunks.started.elapsed());
+        let yields_until = Instant::now() + commit_time.min(YIELD_TIME_MAX);
         let mut spans = spans.ranges().into_iter();
         tokio::spawn(async move {
             let mut running = FuturesUnordered::new();
@@ -163,9 +172,7 @@ impl Committer {
                 while running.len() < PARALLEL_SPANS
                     && let Some(span) = spans.next()
                 {
-                    let core = Arc::clone(&core);
-                    running
-                        .push(async move { core.resolver.resolve_span(start_ts.0, commit_ts.0, span).await });
+                    running.push(commit_span(&core, (start_ts, commit_ts), span, yields_until));
                 }
                 let Some(result) = running.next().await else { return };
                 if let Err(error) = result {
@@ -285,6 +292,22 @@ impl Committer {
             Ok(count)
         })
     }
+}
+
+/// Turns the locks of a committed transaction in a span into versions. Until `yields_until`, this gives way to
+/// long statements, which either read through the locks or resolve those that they need.
+async fn commit_span(
+    core: &TxnCore,
+    (start_ts, commit_ts): (Timestamp, Timestamp),
+    span: KeyRange,
+    yields_until: Instant,
+) -> Result<()> {
+    let mut rest = Some(span);
+    while let Some(span) = rest {
+        background::yield_to_long_statements(yields_until).await;
+        rest = core.resolver.resolve_page(start_ts.0, commit_ts.0, span).await?;
+    }
+    Ok(())
 }
 
 /// Starts `work` beside the caller, if the runtime has several threads. A store in this process executes a
