@@ -3,8 +3,8 @@
 
 use std::cell::Cell;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -24,23 +24,18 @@ thread_local! {
 }
 
 /// Tracks a statement's current time slice.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TimeSlice {
-    statement_start: Instant,
-    /// Start of the slice in microseconds since `statement_start`, plus one; 0 if no slice has begun.
+    /// The time of the first check. A statement without operators never reads the clock.
+    origin: OnceLock<Instant>,
+    /// Start of the slice in microseconds since `origin`, plus one; 0 if no slice has begun.
     slice_start: AtomicU64,
-}
-
-impl Default for TimeSlice {
-    fn default() -> TimeSlice {
-        TimeSlice { statement_start: Instant::now(), slice_start: AtomicU64::new(0) }
-    }
 }
 
 impl TimeSlice {
     /// Returns whether the slice is used up. The next call then starts a new one.
     fn is_expired(&self) -> bool {
-        let now = self.statement_start.elapsed().as_micros() as u64 + 1;
+        let now = self.origin.get_or_init(Instant::now).elapsed().as_micros() as u64 + 1;
         let slice_start = self.slice_start.load(Ordering::Relaxed);
         let expired = slice_start != 0
             && now - slice_start.min(now) > TIME_SLICE.as_micros() as u64
@@ -60,18 +55,17 @@ impl TimeSlice {
 /// Wraps a stream so that it can yield and be cancelled between any two batches.
 pub(crate) fn with_yielding(mut rows: RowStream, ctx: &ExecContext) -> RowStream {
     let statement = Arc::clone(&ctx.statement);
-    let slice = Arc::clone(&ctx.time_slice);
-    let memory_slot = Arc::clone(&ctx.memory_slot);
+    let job_slice = ctx.job_slice.clone();
+    // An operator may drop its context with its input, but needs the memory slot until it has produced its
+    // output.
+    let resources = Arc::clone(&ctx.resources);
     // A pending stream may be in the middle of a request that holds latches, so it must not wait for a turn.
     let mut is_between_batches = true;
     futures::stream::poll_fn(move |cx| {
-        // An operator may drop its context with its input, but needs the slot until it has produced its
-        // output.
-        let _ = &memory_slot;
         if is_between_batches && cpu::poll_turn(cx).is_pending() {
             return Poll::Pending;
         }
-        if slice.is_expired() {
+        if job_slice.as_deref().unwrap_or(&resources.time_slice).is_expired() {
             // Unlike a plain wake-up, this lets the worker poll its sockets and timers before it resumes the
             // statement.
             let _ = pin!(tokio::task::yield_now()).poll(cx);

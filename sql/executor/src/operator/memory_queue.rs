@@ -34,7 +34,7 @@ impl ExecContext {
         {
             return Ok(());
         }
-        self.memory_slot.acquire(queue, &self.eval.stage, &statement.cancel).await
+        self.resources.memory_slot.acquire(queue, &self.eval.stage, &statement.cancel).await
     }
 }
 

@@ -173,7 +173,7 @@ pub struct ExecContext {
     pub statement: Arc<StatementContext>,
     /// The statement's evaluation context, with subquery results appended to the parameters.
     pub eval: Arc<EvalContext>,
-    task: Arc<OnceLock<Arc<TaskContext>>>,
+    resources: Arc<Resources>,
     /// The statement's common table expressions.
     pub(crate) ctes: Arc<[cte::MaterializedCte]>,
     /// The statement's on-demand subqueries, by slot.
@@ -182,8 +182,8 @@ pub struct ExecContext {
     searches: Arc<[(usize, Arc<scan::full_text::SearchResult>)]>,
     /// The current new rows of each enclosing recursive CTE, by its number.
     new_rows: Arc<[(usize, Arc<[RecordBatch]>)]>,
-    time_slice: Arc<cooperative::TimeSlice>,
-    memory_slot: Arc<MemorySlot>,
+    /// The time slice of a parallel job. Other operators share that of `resources`.
+    job_slice: Option<Arc<cooperative::TimeSlice>>,
     /// Runtime statistics, collected for EXPLAIN ANALYZE.
     pub(crate) profile: Option<Arc<explain::Profile>>,
     /// The key in `profile` of the node that is being opened.
@@ -207,6 +207,14 @@ pub struct ExecContext {
     combines_ranges: bool,
 }
 
+/// What the operators of one execution hold together, until the last of them is dropped.
+#[derive(Default)]
+struct Resources {
+    task: OnceLock<Arc<TaskContext>>,
+    time_slice: cooperative::TimeSlice,
+    memory_slot: MemorySlot,
+}
+
 impl ExecContext {
     /// Creates the context for a statement whose subqueries have not run yet.
     pub fn new(statement: Arc<StatementContext>) -> Self {
@@ -214,13 +222,12 @@ impl ExecContext {
         ExecContext {
             statement,
             eval,
-            task: Arc::default(),
+            resources: Arc::default(),
             ctes: Arc::default(),
             on_demand: None,
             searches: Arc::default(),
             new_rows: Arc::default(),
-            time_slice: Arc::default(),
-            memory_slot: Arc::default(),
+            job_slice: None,
             profile: None,
             profiled_node: 0,
             is_serial: false,
@@ -271,7 +278,7 @@ impl ExecContext {
 
     /// Returns the DataFusion task context, which is backed by the statement's memory quota.
     pub fn task(&self) -> Arc<TaskContext> {
-        Arc::clone(self.task.get_or_init(|| adapter::task_context(&self.statement.memory)))
+        Arc::clone(self.resources.task.get_or_init(|| adapter::task_context(&self.statement.memory)))
     }
 }
 

@@ -319,7 +319,7 @@ impl Job {
     fn start(morsel: &Morsel, work: &Work, ctx: &ExecContext) -> Option<Job> {
         let mut memory = ctx.statement.memory.reserve();
         memory.grow(morsel.bytes).ok()?;
-        let ctx = ExecContext { is_serial: true, time_slice: Arc::default(), ..ctx.clone() };
+        let ctx = ExecContext { is_serial: true, job_slice: Some(Arc::default()), ..ctx.clone() };
         let progress = Arc::new(Mutex::new(Some(Progress {
             output: Vec::new(),
             output_bytes: 0,
