@@ -6,10 +6,12 @@
 //! 2. Skip rows that a join has already produced.
 //! 3. Build and check the new row, and write it and its index entries with `TableWriter`.
 
+use bytes::Bytes;
 use rutile_error::Result;
 use rutile_planner::plan::{DmlTarget, PhysicalPlan};
 use rutile_schema::table::{Handle, Row, row};
 use rutile_types::Datum;
+use smallvec::SmallVec;
 
 use super::source::RowSource;
 use crate::key_set::KeySet;
@@ -19,7 +21,9 @@ use crate::operator::ExecContext;
 pub struct Candidate {
     pub row: Row,
     /// The handle for each target; `None` if an outer join found no match or the row was already returned.
-    pub handles: Vec<Option<Handle>>,
+    pub handles: SmallVec<[Option<Handle>; 1]>,
+    /// The stored value of the row, if `row` may have placeholders for cells of it.
+    pub stored_row: Option<Bytes>,
 }
 
 /// The rows that UPDATE and DELETE modify.
@@ -50,6 +54,26 @@ impl<'p> Candidates<'p> {
         })
     }
 
+    /// Lets the rows of the only target have placeholders for the columns that the plan does not read, unless
+    /// something outside the plan may look at them: a stored program, a cascade that comes back to a row, or a
+    /// foreign key of another table. Returns the offsets of the columns that may have placeholders.
+    pub fn skip_decoding(&mut self, unread_columns: &'p [usize], ctx: &ExecContext) -> &'p [usize] {
+        if unread_columns.is_empty() || ctx.statement.programs.is_some() {
+            return &[];
+        }
+        let table = &self.targets[0].table;
+        let is_unread =
+            |name: &String| table.column(name).is_none_or(|(offset, _)| unread_columns.contains(&offset));
+        let referrers = ctx.statement.schema.referrers(table.id);
+        let mut keys = referrers.iter().map(|referrer| &referrer.table.foreign_keys[referrer.key]);
+        if super::may_have_cascaded(1, table, ctx) || keys.any(|key| key.parent_columns.iter().any(is_unread))
+        {
+            return &[];
+        }
+        self.source.skip_decoding(unread_columns);
+        unread_columns
+    }
+
     /// Returns the next chunk of rows, locked, or `None` at the end.
     ///
     /// # Errors
@@ -61,8 +85,9 @@ impl<'p> Candidates<'p> {
             return Ok(None);
         }
         let mut candidates = Vec::with_capacity(rows.len());
+        let mut stored_rows = self.source.take_stored_rows().into_iter();
         for row in rows {
-            let mut handles = Vec::with_capacity(self.targets.len());
+            let mut handles = SmallVec::with_capacity(self.targets.len());
             for (index, target) in self.targets.iter().enumerate() {
                 let key = match (key(target, &row), self.seen.get_mut(index)) {
                     (Some(key), Some(seen)) => seen.insert(key)?.then_some(key),
@@ -70,7 +95,7 @@ impl<'p> Candidates<'p> {
                 };
                 handles.push(key.map(|key| row::handle_of_row_key(&target.table, key)).transpose()?);
             }
-            candidates.push(Candidate { row, handles });
+            candidates.push(Candidate { row, handles, stored_row: stored_rows.next() });
         }
         for seen in &mut self.seen {
             Box::pin(seen.spill_if_needed()).await?;

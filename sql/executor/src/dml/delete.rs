@@ -31,6 +31,7 @@ pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
         Box::pin(lock_predicted(target, get, ctx, &eval)).await?;
     }
     let mut candidates = Candidates::open(&plan.reader, &plan.targets, false, ctx)?;
+    candidates.skip_decoding(&plan.unread_columns, ctx);
     while let Some(chunk) = candidates.next().await? {
         ctx.statement.spill_writes().await?;
         let result = delete_chunk(plan, ctx, &eval, &chunk, candidates.source.lock_wait()).await;

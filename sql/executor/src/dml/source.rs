@@ -24,10 +24,10 @@ use rutile_types::array::DatumReader;
 
 use crate::context::RowCounts;
 use crate::operator;
-use crate::operator::scan::locking::LockingReader;
+use crate::operator::scan::locking::{LockedRows, LockingReader};
 use crate::operator::scan::point_get;
+use crate::operator::scan::stored_row::StoredRow;
 use crate::operator::{ExecContext, RowStream, limit};
-use crate::writer::CopiedCells;
 use crate::writer::is_row_error;
 
 /// Maximum number of rows in a chunk.
@@ -41,8 +41,9 @@ pub struct RowSource<'p> {
     input: Input<'p>,
     lock_wait_ms: u64,
     /// See [`RowSource::skip_decoding`].
-    copied_columns: &'p [usize],
-    stored_row: Option<Bytes>,
+    unread_columns: &'p [usize],
+    /// The stored values of the current chunk's rows, if they were decoded from those.
+    stored_rows: Vec<Bytes>,
 }
 
 enum Input<'p> {
@@ -67,8 +68,8 @@ impl<'p> RowSource<'p> {
             return Ok(RowSource {
                 input: Input::Point(Some((get, ctx))),
                 lock_wait_ms,
-                copied_columns: &[],
-                stored_row: None,
+                unread_columns: &[],
+                stored_rows: Vec::new(),
             });
         }
         // The rows of a page that is undone are evaluated again.
@@ -82,19 +83,19 @@ impl<'p> RowSource<'p> {
             Some(pages) => Input::Pages(Box::new(pages)),
             None => Input::Chunks(Box::new(RowChunks::open(reader, reads_ahead, ctx)?)),
         };
-        Ok(RowSource { input, lock_wait_ms, copied_columns: &[], stored_row: None })
+        Ok(RowSource { input, lock_wait_ms, unread_columns: &[], stored_rows: Vec::new() })
     }
 
-    /// Lets a point get return placeholders for the [copied columns](rutile_planner::plan::UpdatePlan) of an
-    /// UPDATE. The writer must then be given [`RowSource::copied_cells`].
-    pub fn skip_decoding(&mut self, copied_columns: &'p [usize]) {
-        self.copied_columns = copied_columns;
+    /// Lets the rows have placeholders for the [unread columns](rutile_planner::plan::UpdatePlan) of an UPDATE
+    /// or DELETE. An UPDATE must then copy those cells from [`RowSource::take_stored_rows`].
+    pub fn skip_decoding(&mut self, unread_columns: &'p [usize]) {
+        self.unread_columns = unread_columns;
     }
 
-    /// Returns the cells that the placeholders of the current chunk stand for, if it has any.
-    pub fn copied_cells(&self) -> Option<CopiedCells<'_>> {
-        let stored_row = self.stored_row.as_deref().filter(|_| !self.copied_columns.is_empty())?;
-        Some(CopiedCells { stored_row, offsets: self.copied_columns })
+    /// Returns the stored value of each row of the current chunk. If it returns none, the rows have no
+    /// placeholders.
+    pub fn take_stored_rows(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.stored_rows)
     }
 
     /// Returns the next chunk, which is empty at the end.
@@ -103,16 +104,17 @@ impl<'p> RowSource<'p> {
     ///
     /// Fails if reading or locking fails, the statement is cancelled or the memory quota is exceeded.
     pub async fn next(&mut self) -> Result<Vec<Row>> {
+        self.stored_rows.clear();
         match &mut self.input {
             Input::Point(point) => {
                 let Some((get, ctx)) = point.take() else { return Ok(Vec::new()) };
                 let Some(stored) = point_get::fetch(get, ctx, false).await? else { return Ok(Vec::new()) };
-                let row = point_get::output(get, &stored, self.copied_columns, &ctx.eval)?;
-                self.stored_row = Some(stored.value);
+                let row = point_get::output(get, &stored, self.unread_columns, &ctx.eval)?;
+                self.stored_rows.push(stored.value);
                 Ok(row.into_iter().collect())
             }
             Input::Chunks(chunks) => boxed(|| chunks.next()).await,
-            Input::Pages(pages) => boxed(|| pages.next()).await,
+            Input::Pages(pages) => boxed(|| pages.next(self.unread_columns, &mut self.stored_rows)).await,
         }
     }
 
@@ -215,7 +217,7 @@ struct TentativePages {
     /// The state to return to if the current page is tentative and fails.
     undo: Option<PageUndo>,
     /// The first row of a page that was undone.
-    retried: Option<RecordBatch>,
+    retried: Option<LockedRows>,
 }
 
 /// The state of a statement before it wrote a page.
@@ -224,7 +226,7 @@ struct PageUndo {
     warning_count: u64,
     counts: RowCounts,
     /// The first row, before the projections.
-    first_row: RecordBatch,
+    first_row: LockedRows,
 }
 
 impl TentativePages {
@@ -268,24 +270,43 @@ impl TentativePages {
         }))
     }
 
-    async fn next(&mut self) -> Result<Vec<Row>> {
+    /// Returns the rows of the next page. If it decodes them from their stored values, it skips the columns
+    /// at the offsets `unread`, and appends the values to `stored_rows`.
+    async fn next(&mut self, unread: &[usize], stored_rows: &mut Vec<Bytes>) -> Result<Vec<Row>> {
         if let Some(row) = self.retried.take() {
-            return self.project(row);
+            return self.decode(row, unread, stored_rows);
         }
         let rows_max = if self.ctx.statement.allows(FastPath::TentativeWrites) { self.rows_max } else { 1 };
-        let Some(batch) = self.reader.read(rows_max).await? else { return Ok(Vec::new()) };
+        let rows = self.reader.read_rows(rows_max, self.projections.is_empty()).await?;
+        let Some(rows) = rows else { return Ok(Vec::new()) };
         match self.ctx.statement.txn.active_transaction().filter(|_| self.reader.is_ahead()) {
             Some(txn) => {
                 self.undo = Some(PageUndo {
                     savepoint: txn.savepoint(),
                     warning_count: self.ctx.eval.warnings.count(),
                     counts: self.ctx.statement.effects.row_counts(),
-                    first_row: batch.slice(0, 1),
+                    first_row: rows.first(1),
                 });
             }
             None => self.reader.keep().await?,
         }
-        self.project(batch)
+        self.decode(rows, unread, stored_rows)
+    }
+
+    fn decode(&self, rows: LockedRows, unread: &[usize], stored_rows: &mut Vec<Bytes>) -> Result<Vec<Row>> {
+        let pairs = match rows {
+            LockedRows::Batch(batch) => return self.project(batch),
+            LockedRows::Stored(pairs) => pairs,
+        };
+        let access = self.reader.access();
+        let mut rows = Vec::with_capacity(pairs.len());
+        stored_rows.reserve(pairs.len());
+        for pair in pairs {
+            let stored = StoredRow::new(&access.table, pair)?;
+            rows.push(stored.decode(access, unread, &self.ctx.eval)?);
+            stored_rows.push(stored.value);
+        }
+        Ok(rows)
     }
 
     fn project(&self, mut batch: RecordBatch) -> Result<Vec<Row>> {

@@ -21,7 +21,6 @@ use crate::dml;
 use crate::dml::triggers;
 use crate::operator::ExecContext;
 use crate::operator::scan::point_get::{self, Guess};
-use crate::writer::CopiedCells;
 use crate::writer::TableWriter;
 use crate::writer::cascade::RowChange;
 
@@ -42,16 +41,12 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     }
     let mut candidates =
         Candidates::open(&plan.reader, &plan.targets, reads_all_first(plan, &plan.reader), ctx)?;
-    if may_copy_cells(plan, ctx) {
-        candidates.source.skip_decoding(&plan.copied_columns);
-    }
+    let copied_columns = candidates.skip_decoding(&plan.unread_columns, ctx);
     let mut counts = Counts::default();
     while let Some(chunk) = candidates.next().await? {
         // Uniqueness checks can be deferred to commit only for a single row, as several rows may swap keys.
         let is_single_row = counts.read == 0 && chunk.len() == 1 && candidates.source.is_exhausted();
-        let source = &candidates.source;
-        let options =
-            WriteOptions { wait: source.lock_wait(), is_single_row, copied_cells: source.copied_cells() };
+        let options = WriteOptions { wait: candidates.source.lock_wait(), is_single_row, copied_columns };
         let mut after = counts;
         let result = match ctx.statement.programs {
             None => update_chunk(plan, ctx, &eval, chunk, options, &mut after).await,
@@ -76,24 +71,6 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
         ("Warnings", warnings),
     ]);
     Ok(())
-}
-
-/// Returns whether nothing outside the plan looks at its copied columns: no stored program, no cascade that
-/// comes back to the row, and no foreign key of another table.
-fn may_copy_cells(plan: &UpdatePlan, ctx: &ExecContext) -> bool {
-    if plan.copied_columns.is_empty() || ctx.statement.programs.is_some() {
-        return false;
-    }
-    let table = &plan.targets[0].table;
-    let is_copied =
-        |name: &String| table.column(name).is_none_or(|(offset, _)| plan.copied_columns.contains(&offset));
-    let mut keys = ctx
-        .statement
-        .schema
-        .referrers(table.id)
-        .iter()
-        .map(|referrer| &referrer.table.foreign_keys[referrer.key]);
-    !dml::may_have_cascaded(1, table, ctx) && !keys.any(|key| key.parent_columns.iter().any(is_copied))
 }
 
 /// Returns whether an update of one table may change an index entry.
@@ -145,7 +122,7 @@ async fn predict_locks(
     let row_ctx = RowContext::for_update(1, plan.ignore);
     let change =
         build_change(plan, &ctx.statement, eval, (0, &[][..]), (&mut row, &mut changed), handle, row_ctx)?;
-    let Some(RowChange { old, old_handle, new, new_handle }) = change else { return Ok(Vec::new()) };
+    let Some(RowChange { old, old_handle, new, new_handle, .. }) = change else { return Ok(Vec::new()) };
     let target = &plan.targets[0];
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
     let writer = writer.with_partitions(target.partitions.as_deref());
@@ -167,7 +144,8 @@ struct WriteOptions<'a> {
     wait: LockWait,
     /// Whether the statement updates no other row.
     is_single_row: bool,
-    copied_cells: Option<CopiedCells<'a>>,
+    /// The offsets of the columns for which a row that comes with its stored value has placeholders.
+    copied_columns: &'a [usize],
 }
 
 /// Returns whether MySQL locks all rows before it changes any: if the statement has an order, or assigns a
@@ -223,14 +201,14 @@ async fn update_chunk(
     let mut uncharged_bytes = 0;
     let mut part_bytes = 0;
     let part_bytes_max = CHUNK_BYTES.min(working_bytes(&ctx.statement.memory));
-    for Candidate { mut row, handles } in chunk {
+    for Candidate { mut row, handles, mut stored_row } in chunk {
         counts.read += 1;
         if handles.iter().all(Option::is_none) {
             continue;
         }
         let mut changed = row.clone();
         assign(plan, ctx, eval, &mut changed, counts.read).await?;
-        let row_bytes = dml::row_bytes(&changed);
+        let row_bytes = dml::row_bytes(&changed) + stored_row.as_ref().map_or(0, Bytes::len);
         part_bytes += row_bytes;
         uncharged_bytes += row_bytes;
         if uncharged_bytes >= CHARGE_BYTES_MIN {
@@ -280,7 +258,8 @@ async fn update_chunk(
                     continue;
                 }
             }
-            changes[target_index].extend(change);
+            changes[target_index]
+                .extend(change.map(|change| RowChange { stored_row: stored_row.take(), ..change }));
         }
         if part_bytes >= part_bytes_max {
             counts.changed += Box::pin(apply_all(plan, ctx, eval, &mut changes, options)).await?;
@@ -394,7 +373,7 @@ fn build_change(
         HandleKind::Int { .. } | HandleKind::Common => index::handle_of_row(&target.table, &new)?
             .ok_or_else(|| Error::internal("a row has no primary key"))?,
     };
-    Ok(Some(RowChange { old, old_handle, new, new_handle }))
+    Ok(Some(RowChange { old, old_handle, new, new_handle, stored_row: None }))
 }
 
 /// Reapplies a change to the row's current value, which another alias of the table or a cascade may just have
@@ -446,7 +425,7 @@ async fn apply(
     let target = &plan.targets[target_index];
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
     let mut writer =
-        writer.with_partitions(target.partitions.as_deref()).with_copied_cells(options.copied_cells);
+        writer.with_partitions(target.partitions.as_deref()).with_copied_columns(options.copied_columns);
     writer.set_lock_wait(options.wait);
     writer.postpone_entry_locks();
     // Even a later alias of the table may have changed the row, in an earlier chunk.
@@ -496,8 +475,7 @@ async fn write_changes(
     let one_by_one = plan.ignore || has_triggers || writer.is_self_referencing();
     for change in changes {
         let savepoint = writer.txn.savepoint();
-        let mut result =
-            writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await;
+        let mut result = writer.update(&change).await;
         if one_by_one && result.is_ok() {
             result = writer.apply_referential_actions().await;
         }

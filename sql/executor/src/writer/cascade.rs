@@ -88,6 +88,9 @@ pub struct RowChange {
     pub old_handle: Handle,
     pub new: Row,
     pub new_handle: Handle,
+    /// The stored value of `old`, if both rows have placeholders for the writer's
+    /// [copied columns](TableWriter::with_copied_columns).
+    pub stored_row: Option<Bytes>,
 }
 
 impl<'a> ForeignKeyState<'a> {
@@ -329,7 +332,7 @@ impl<'a> TableWriter<'a> {
     /// Updates rows, and applies the referential actions that are still queued afterwards.
     async fn update_in_order(&mut self, changes: &[RowChange]) -> Result<()> {
         for change in changes {
-            self.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await?;
+            self.update(change).await?;
         }
         self.apply_nested_actions().await
     }
@@ -716,7 +719,7 @@ impl<'a> TableWriter<'a> {
             let generated = self.ctx.generated_columns(self.table.id);
             generate(self.eval, self.table, generated, &mut new, RowContext::for_update(1, false))?;
             let new_handle = self.updated_handle(&new, &old_handle)?;
-            changes.push(RowChange { old, old_handle, new, new_handle });
+            changes.push(RowChange { old, old_handle, new, new_handle, stored_row: None });
         }
         self.disable_lazy_check();
         self.prefetch_changes(&changes).await?;

@@ -76,15 +76,7 @@ pub struct TableWriter<'a> {
     /// Whether [`TableWriter::update`] predicts its locks, because its row is the only row of the chunk.
     predicts_locks: bool,
     directories: vector::Directories,
-    copied_cells: Option<CopiedCells<'a>>,
-}
-
-/// The cells that an update of one row copies from its stored form. The row's values have placeholders there.
-#[derive(Clone, Copy)]
-pub struct CopiedCells<'a> {
-    pub(crate) stored_row: &'a [u8],
-    /// The offsets of their columns, in ascending order.
-    pub(crate) offsets: &'a [usize],
+    copied_columns: &'a [usize],
 }
 
 /// A unique key violation: the index and the existing row.
@@ -124,7 +116,7 @@ impl<'a> TableWriter<'a> {
             postpones_entry_locks: false,
             predicts_locks: false,
             directories: Vec::new(),
-            copied_cells: None,
+            copied_columns: &[],
             may_check_at_commit: true,
             updated_id_max: 0,
         })
@@ -136,10 +128,11 @@ impl<'a> TableWriter<'a> {
         TableWriter { named_partitions, ..self }
     }
 
-    /// Makes the update of the writer's only row copy these cells. The row must keep its key.
+    /// Makes updates copy the cells at these ascending offsets from [the stored row](RowChange::stored_row), if
+    /// they have one. Such a row must keep its key.
     #[must_use]
-    pub fn with_copied_cells(self, copied_cells: Option<CopiedCells<'a>>) -> Self {
-        TableWriter { copied_cells, ..self }
+    pub fn with_copied_columns(self, copied_columns: &'a [usize]) -> Self {
+        TableWriter { copied_columns, ..self }
     }
 
     /// Makes every duplicate check lock exclusively, as in REPLACE and ON DUPLICATE KEY UPDATE.
@@ -656,13 +649,9 @@ impl<'a> TableWriter<'a> {
     /// # Errors
     ///
     /// Returns `DupEntry`, `NoReferencedRow` or `CheckViolated` if the new row violates a constraint.
-    pub async fn update(
-        &mut self,
-        old: &[Datum],
-        old_handle: &Handle,
-        new: &[Datum],
-        new_handle: &Handle,
-    ) -> Result<()> {
+    pub async fn update(&mut self, change: &RowChange) -> Result<()> {
+        let RowChange { old, old_handle, new, new_handle, stored_row } = change;
+        let stored_row = stored_row.as_deref().filter(|_| !self.copied_columns.is_empty());
         self.validate(new)?;
         if self.predicts_locks {
             Box::pin(self.lock_for_update((old, old_handle), (new, new_handle))).await?;
@@ -678,9 +667,9 @@ impl<'a> TableWriter<'a> {
         self.references.record_change(old, Some(new));
         self.apply_actions_before_write().await?;
         if old_handle == new_handle && !self.changes_partition(old, new)? {
-            self.update_in_place(old, new, new_handle).await?;
+            self.update_in_place(old, new, new_handle, stored_row).await?;
         } else {
-            assert!(self.copied_cells.is_none(), "a row with placeholders is moved");
+            assert!(stored_row.is_none(), "a row with placeholders is moved");
             // A duplicate primary key is detected before any index is touched.
             if let Some(duplicate) = self.lock_new_handle(new, new_handle).await? {
                 return Err(duplicate);
@@ -707,7 +696,13 @@ impl<'a> TableWriter<'a> {
         Ok(exists.then(|| index::duplicate_entry_error(self.eval, self.table, primary, row)))
     }
 
-    async fn update_in_place(&mut self, old: &[Datum], new: &[Datum], handle: &Handle) -> Result<()> {
+    async fn update_in_place(
+        &mut self,
+        old: &[Datum],
+        new: &[Datum],
+        handle: &Handle,
+        stored_row: Option<&[u8]>,
+    ) -> Result<()> {
         let table = self.physical(new)?;
         for index in &self.table.indexes {
             if table.is_clustered(index) || !index.state.is_deletable() {
@@ -754,8 +749,8 @@ impl<'a> TableWriter<'a> {
         }
         self.effects.record_row_change(self.table.id, 0);
         self.count_change(|io| io.updates += 1);
-        let value = match self.copied_cells {
-            Some(copied) => row::encode_updated_row(self.table, new, copied.stored_row, copied.offsets)?,
+        let value = match stored_row {
+            Some(stored) => row::encode_updated_row(self.table, new, stored, self.copied_columns)?,
             None => row::encode_row(self.table, new)?,
         };
         Ok(self.txn.overwrite(row::row_key(table.id, handle), Some(value))?)

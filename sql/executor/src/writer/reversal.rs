@@ -460,7 +460,7 @@ impl TableWriter<'_> {
                         causes.insert(position, cause);
                         continue;
                     }
-                    self.update_in_place(after, before, &row.handle).await?;
+                    self.update_in_place(after, before, &row.handle, None).await?;
                 }
                 _ => self.remove_record(after, &row.handle).await?,
             }

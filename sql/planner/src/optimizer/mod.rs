@@ -25,7 +25,6 @@
 
 pub mod access_path;
 pub mod cardinality;
-mod copied_columns;
 mod coprocessor;
 mod demand;
 mod index_join;
@@ -42,6 +41,7 @@ pub mod ranges;
 pub mod rules;
 mod runtime_filters;
 mod skip_scan;
+mod unread_columns;
 
 use std::sync::Arc;
 
@@ -112,11 +112,13 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
             });
             let checks = planned.collect::<Result<_>>()?;
             let update =
-                UpdatePlan { reader, targets, assignments, checks, ignore, copied_columns: Vec::new() };
-            PlanBody::Update(UpdatePlan { copied_columns: copied_columns::find(&update), ..update })
+                UpdatePlan { reader, targets, assignments, checks, ignore, unread_columns: Vec::new() };
+            PlanBody::Update(UpdatePlan { unread_columns: unread_columns::of_update(&update), ..update })
         }
-        LogicalStatement::Delete(DeletePlan { reader, targets, ignore, expired }) => {
-            PlanBody::Delete(DeletePlan { reader: optimizer.query(reader)?, targets, ignore, expired })
+        LogicalStatement::Delete(DeletePlan { reader, targets, ignore, expired, .. }) => {
+            let reader = optimizer.query(reader)?;
+            let delete = DeletePlan { reader, targets, ignore, expired, unread_columns: Vec::new() };
+            PlanBody::Delete(DeletePlan { unread_columns: unread_columns::of_delete(&delete), ..delete })
         }
     };
     rules::full_text::lock_searches(&mut subqueries, &optimizer.locks);

@@ -257,7 +257,7 @@ pub struct UpdatePlan<P = PhysicalPlan> {
     pub ignore: bool,
     /// The offsets, in ascending order, of the target's string columns whose values nothing looks at. Their
     /// cells may be copied from the old row to the new without being decoded.
-    pub copied_columns: Vec<usize>,
+    pub unread_columns: Vec<usize>,
 }
 
 /// DELETE from one or several tables.
@@ -268,6 +268,9 @@ pub struct DeletePlan<P = PhysicalPlan> {
     pub ignore: bool,
     /// The rows that a statement of row expiry deletes instead of the reader's.
     pub expired: Option<Arc<ExpiredRows>>,
+    /// The offsets, in ascending order, of the target's string columns whose values nothing looks at. They
+    /// need not be decoded.
+    pub unread_columns: Vec<usize>,
 }
 
 /// Rows that a scan has found expired. They are given by key, since SQL has no name for a row without a

@@ -755,12 +755,12 @@ impl<'a> Inserter<'a> {
             return Ok(());
         }
         let new_handle = self.writer.updated_handle(&changed, &conflict.handle)?;
-        let mut change = RowChange { old, old_handle: conflict.handle, new: changed, new_handle };
+        let mut change =
+            RowChange { old, old_handle: conflict.handle, new: changed, new_handle, stored_row: None };
         change.new_handle = self.writer.handle_after_update(&change).await?;
         self.writer.prefetch_changes(std::slice::from_ref(&change)).await?;
         let savepoint = self.writer.txn.savepoint();
-        let mut result =
-            self.writer.update(&change.old, &change.old_handle, &change.new, &change.new_handle).await;
+        let mut result = self.writer.update(&change).await;
         if result.is_ok() {
             result = self.writer.apply_referential_actions().await;
         }
@@ -819,7 +819,14 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
             }
         } else if is_in_place && inserter.table().indexes.iter().filter(|index| index.unique).count() == 1 {
             // The index entries that stay the same are neither locked nor written.
-            inserter.writer.update(&old, &new.handle, &new.row, &new.handle).await?;
+            let change = RowChange {
+                old,
+                old_handle: new.handle.clone(),
+                new: new.row.clone(),
+                new_handle: new.handle.clone(),
+                stored_row: None,
+            };
+            inserter.writer.update(&change).await?;
             inserter.count_inserted(new);
             return Ok(());
         }

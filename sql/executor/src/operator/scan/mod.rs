@@ -18,4 +18,5 @@ pub(crate) mod reader;
 pub mod row_batch;
 pub(crate) mod row_fetch;
 pub(crate) mod skip_scan;
+pub(crate) mod stored_row;
 pub(crate) mod vector_search;

@@ -13,7 +13,6 @@ use rutile_error::Result;
 use rutile_expr::convert::to_bool;
 use rutile_expr::{EvalContext, Expr, ValueCharge, Volatility};
 use rutile_planner::context::FastPath;
-use rutile_planner::plan::logical::ROW_KEY_OFFSET;
 use rutile_planner::plan::physical::{PointGet, PointKey};
 use rutile_planner::plan::{DmlTarget, PhysicalNode, PhysicalPlan, SchemaRef};
 use rutile_schema::model::{HandleKind, IndexInfo, TableInfo};
@@ -21,9 +20,9 @@ use rutile_schema::table::index::{handle_of_values, unique_key};
 use rutile_schema::table::index_kind::handle_of_entry;
 use rutile_schema::table::row::{Handle, Row, decode_column, row_key};
 use rutile_types::Datum;
-use rutile_types::row::Cell;
 use rutile_types::row::RowView;
 
+use super::stored_row::StoredRow;
 use super::{io_counts, key_ranges, locking, partitions};
 use crate::context::batch_of_row;
 use crate::operator::{ExecContext, RowStream};
@@ -57,13 +56,6 @@ pub(crate) fn open(get: &PointGet, schema: &SchemaRef, ctx: &ExecContext) -> Row
 pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -> Result<Option<Row>> {
     let Some(stored) = fetch(get, ctx, is_whole_statement).await? else { return Ok(None) };
     output(get, &stored, &[], &ctx.eval)
-}
-
-/// A row in its stored form.
-pub(crate) struct StoredRow {
-    key: Bytes,
-    handle: Handle,
-    pub value: Bytes,
 }
 
 /// Reads or locks the row, without decoding it. See [`read`].
@@ -131,29 +123,14 @@ fn stale_entry(
     Ok(unique_key(table, index, values)?.filter(|key| Some(key) != current_key.as_ref()))
 }
 
-/// Returns the output for a stored row, if it passes the filter. The columns at the ascending offsets `copied`
-/// are not decoded: they get an empty placeholder instead of a stored string.
+/// Returns the output for a stored row, if it passes the filter. See [`StoredRow::decode`] for `unread`.
 pub(crate) fn output(
     get: &PointGet,
     stored: &StoredRow,
-    copied: &[usize],
+    unread: &[usize],
     eval: &EvalContext,
 ) -> Result<Option<Row>> {
-    let table = &get.access.table;
-    let cells = RowView::new(&stored.value)?;
-    let mut copied = copied.iter().peekable();
-    let mut row = Vec::with_capacity(get.access.offsets.len());
-    for &offset in &get.access.offsets {
-        row.push(if offset == ROW_KEY_OFFSET {
-            Datum::Bytes(stored.key.to_vec())
-        } else if copied.next_if_eq(&&offset).is_some()
-            && matches!(cells.cell(table.columns[offset].id.0)?, Cell::Value(_))
-        {
-            Datum::Bytes(Vec::new())
-        } else {
-            decode_column(eval, table, &stored.handle, &cells, offset)?
-        });
-    }
+    let row = stored.decode(&get.access, unread, eval)?;
     for predicate in &get.filter {
         if to_bool(eval, &predicate.eval_row(eval, &row)?, predicate.field_type())? != Some(true) {
             return Ok(None);

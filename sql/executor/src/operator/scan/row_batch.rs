@@ -159,15 +159,26 @@ impl BatchDecoder {
         !self.decoder.needs_value()
     }
 
+    /// Counts `pairs` as examined, and reserves memory for them and their decoded form. Returns their size in
+    /// bytes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the memory quota is exceeded.
+    pub fn account_for(&mut self, pairs: &[KvPair]) -> Result<usize> {
+        let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
+        self.reservation.resize(2 * bytes)?;
+        self.stage.add_fetched(self.target, pairs.len() as u64);
+        Ok(bytes)
+    }
+
     /// Decodes `pairs` into a batch.
     ///
     /// # Errors
     ///
     /// Fails if a pair is corrupt or the memory quota is exceeded.
     pub fn decode(&mut self, pairs: &[KvPair]) -> Result<RecordBatch> {
-        let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
-        self.reservation.resize(2 * bytes)?;
-        self.stage.add_fetched(self.target, pairs.len() as u64);
+        let bytes = self.account_for(pairs)?;
         self.decoder.reserve(pairs.len());
         for pair in pairs {
             self.decoder.push(&pair.key, &pair.value)?;

@@ -60,5 +60,5 @@ pub(in crate::binder) fn bind_delete(
     }
     sort_and_limit(binder, &mut source, &delete.order_by, delete.limit.as_ref())?;
     let (reader, targets) = build_reader(source, &targets, &[]);
-    Ok(DeletePlan { reader, targets, ignore: delete.ignore, expired: None })
+    Ok(DeletePlan { reader, targets, ignore: delete.ignore, expired: None, unread_columns: Vec::new() })
 }

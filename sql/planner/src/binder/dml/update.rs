@@ -123,7 +123,7 @@ pub(in crate::binder) fn bind_update(
     }
     used.extend(checks.iter().flat_map(|check| check.check.columns()));
     let (reader, targets) = build_reader(source, &targets, &used);
-    Ok(UpdatePlan { reader, targets, assignments, checks, ignore: update.ignore, copied_columns: Vec::new() })
+    Ok(UpdatePlan { reader, targets, assignments, checks, ignore: update.ignore, unread_columns: Vec::new() })
 }
 
 /// Binds the FROM and WHERE clauses of UPDATE or DELETE.

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use rutile_client::{AbsentKey, LockOptions, LockWait};
 
-pub(crate) use self::reader::LockingReader;
+pub(crate) use self::reader::{LockedRows, LockingReader};
 use crate::operator::{ExecContext, RowStream};
 use rutile_error::Result;
 use rutile_planner::plan::logical::{LockClause, LockWaitPolicy};

@@ -80,6 +80,31 @@ pub(crate) struct LockingReader {
     node: usize,
 }
 
+/// Rows that a reader has locked.
+pub(crate) enum LockedRows {
+    /// The columns of the scan node.
+    Batch(RecordBatch),
+    /// The stored pairs of table rows.
+    Stored(Vec<KvPair>),
+}
+
+impl LockedRows {
+    /// Returns the first `len` rows.
+    pub(crate) fn first(&self, len: usize) -> LockedRows {
+        match self {
+            LockedRows::Batch(batch) => LockedRows::Batch(batch.slice(0, len)),
+            LockedRows::Stored(pairs) => LockedRows::Stored(pairs[..len].to_vec()),
+        }
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            LockedRows::Batch(batch) => batch.num_rows(),
+            LockedRows::Stored(pairs) => pairs.len(),
+        }
+    }
+}
+
 /// The locks that a reader retains.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Retention {
@@ -293,6 +318,11 @@ impl LockingReader {
         self.remaining
     }
 
+    /// Returns the table and the columns that are read.
+    pub(crate) fn access(&self) -> &TableAccess {
+        &self.access
+    }
+
     /// Returns whether the keys are read in descending order.
     pub(super) fn is_descending(&self) -> bool {
         self.desc
@@ -315,12 +345,34 @@ impl LockingReader {
     ///
     /// Fails if a lock cannot be acquired, the filter fails or the statement is cancelled.
     pub(crate) async fn read(&mut self, rows_max: usize) -> Result<Option<RecordBatch>> {
+        Ok(self.read_rows(rows_max, false).await?.map(|rows| match rows {
+            LockedRows::Batch(batch) => batch,
+            LockedRows::Stored(_) => unreachable!("stored rows are returned only on request"),
+        }))
+    }
+
+    /// Like [`LockingReader::read`]. With `prefers_stored`, it returns the rows in their stored form if it has
+    /// that, and builds no batch unless the filter needs one.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`LockingReader::read`] does.
+    pub(crate) async fn read_rows(
+        &mut self,
+        rows_max: usize,
+        prefers_stored: bool,
+    ) -> Result<Option<LockedRows>> {
+        let returns_stored = prefers_stored
+            && self.covering.is_none()
+            && self.project.is_none()
+            && self.ctx.semi_consistent_join.is_none()
+            && !self.decoder.keys_only();
         while self.remaining > 0 {
             self.ctx.statement.check_cancelled()?;
             if let Some(rows) = &mut self.pushed_down {
                 match rows.get_mut().try_next().await? {
                     Some(batch) if batch.num_rows() == 0 => continue,
-                    batch => return Ok(batch),
+                    batch => return Ok(batch.map(LockedRows::Batch)),
                 }
             }
             if self.searches.is_empty() {
@@ -337,21 +389,24 @@ impl LockingReader {
                 continue;
             }
             self.lock_rows(&txn).await?;
-            let mut batch = self.decode_and_filter()?;
-            if self.cut_page(&txn, needed).await? && self.ctx.semi_consistent_join.is_some() {
+            let mut rows = self.filter_page(returns_stored)?;
+            if self.cut_page(&txn, needed).await?
+                && self.ctx.semi_consistent_join.is_some()
+                && let LockedRows::Batch(batch) = &rows
+            {
                 self.unlocked_row = Some(batch.slice(self.page.matches.len(), 1));
             }
             if self.page.matches.is_empty() {
                 self.keep().await?;
                 continue;
             }
-            if batch.num_rows() > self.page.matches.len() {
-                batch = batch.slice(0, self.page.matches.len());
+            if rows.len() > self.page.matches.len() {
+                rows = rows.first(self.page.matches.len());
             }
-            return match &self.project {
-                Some((exprs, schema)) => batch::project(&batch, exprs, schema, &self.ctx.eval).map(Some),
-                None => Ok(Some(batch)),
-            };
+            if let (Some((exprs, schema)), LockedRows::Batch(batch)) = (&self.project, &mut rows) {
+                *batch = batch::project(batch, exprs, schema, &self.ctx.eval)?;
+            }
+            return Ok(Some(rows));
         }
         Ok(None)
     }
@@ -670,12 +725,20 @@ impl LockingReader {
     }
 
     /// Returns the page's rows that pass the filter, and records their positions.
-    fn decode_and_filter(&mut self) -> Result<RecordBatch> {
+    fn filter_page(&mut self, returns_stored: bool) -> Result<LockedRows> {
         let (positions, pairs) = self.page.take_pairs();
+        if returns_stored && self.filter.is_empty() {
+            self.decoder.account_for(&pairs)?;
+            self.page.matches = positions;
+            return Ok(LockedRows::Stored(pairs));
+        }
         let (batch, passed) =
             filter_with_indexes(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval)?;
-        self.page.matches = passed.into_iter().map(|index| positions[index]).collect();
-        Ok(batch)
+        self.page.matches = passed.iter().map(|index| positions[*index]).collect();
+        if returns_stored {
+            return Ok(LockedRows::Stored(passed.iter().map(|index| pairs[*index].clone()).collect()));
+        }
+        Ok(LockedRows::Batch(batch))
     }
 
     /// Ends the page with the last row that is needed, or with a row that must be waited for first. Returns
