@@ -22,15 +22,13 @@ const NICENESS: i32 = 10;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Share of total CPU time that must be idle for speculative work to run.
 const IDLE_THRESHOLD: f64 = 0.1;
-/// Number of cores that a stream of background writes keeps busy, with applying, flushing and compacting.
-const WRITE_CORES: f64 = 2.0;
 
 /// A sample of the CPU time counters.
 #[derive(Clone, Copy)]
 struct CpuSample {
     sampled_at: Instant,
     times: CpuTimes,
-    idle_share: f64,
+    has_idle_time: bool,
 }
 
 /// The CPU time counters of the machine and of this process.
@@ -74,7 +72,6 @@ impl CpuTimes {
     }
 }
 
-static CORES: LazyLock<usize> = LazyLock::new(cpu::cores);
 static LAST_SAMPLE: Mutex<Option<CpuSample>> = Mutex::new(None);
 /// The CPU time of all calls of [`use_idle_cpu`], less the time for which they waited.
 static SPECULATIVE_NS: AtomicI64 = AtomicI64::new(0);
@@ -95,14 +92,11 @@ pub fn throttle() {
 /// [lower priority](lower_priority) count as idle, because others preempt them.
 #[must_use]
 pub fn has_idle_cpu() -> bool {
-    recent_idle_share() >= IDLE_THRESHOLD
-}
+    static CORES: LazyLock<usize> = LazyLock::new(cpu::cores);
 
-/// Returns the share of CPU time that has recently been idle.
-fn recent_idle_share() -> f64 {
     let mut last_sample = LAST_SAMPLE.lock();
     if let Some(sample) = last_sample.filter(|sample| sample.sampled_at.elapsed() < SAMPLE_INTERVAL) {
-        return sample.idle_share;
+        return sample.has_idle_time;
     }
     // If this process has a nice value itself, that time includes its own.
     // SAFETY: the call takes no pointers.
@@ -112,10 +106,11 @@ fn recent_idle_share() -> f64 {
         speculative_ns: SPECULATIVE_NS.load(Ordering::Relaxed),
         ..CpuTimes::parse(&std::fs::read_to_string("/proc/stat").unwrap_or_default(), is_nice_idle)
     };
-    let idle_share =
-        last_sample.map_or(1.0, |last| times.idle_share(&last.times, last.sampled_at.elapsed(), *CORES));
-    *last_sample = Some(CpuSample { sampled_at: Instant::now(), times, idle_share });
-    idle_share
+    let has_idle_time = last_sample.is_none_or(|last| {
+        times.idle_share(&last.times, last.sampled_at.elapsed(), *CORES) >= IDLE_THRESHOLD
+    });
+    *last_sample = Some(CpuSample { sampled_at: Instant::now(), times, has_idle_time });
+    has_idle_time
 }
 
 /// Runs speculative work that [`has_idle_cpu`] has allowed. Its CPU time counts as idle, or it would stop
@@ -129,12 +124,12 @@ pub fn use_idle_cpu<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Waits while long statements run and leave too few cores for background writes, but not beyond `deadline`.
+/// Waits while long statements run and no CPU is idle, but not beyond `deadline`.
 ///
-/// Turns would not limit such writes, because most of their CPU time is spent on other threads.
+/// This is for background writes. Turns would not limit them, because most of their CPU time is spent in
+/// applying, flushing and compacting.
 pub async fn yield_to_long_statements(deadline: Instant) {
-    let lacks_cores = || recent_idle_share() * (*CORES as f64) < WRITE_CORES;
-    while cpu::has_long_statement() && Instant::now() < deadline && lacks_cores() {
+    while cpu::has_long_statement() && Instant::now() < deadline && !has_idle_cpu() {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
