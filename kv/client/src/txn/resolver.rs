@@ -223,6 +223,19 @@ impl LockResolver {
         Ok(matches!(status, TxnStatus::Committed(_)))
     }
 
+    /// Commits the locks that a transaction has on any of `keys`. Does nothing unless its commit is cached.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`LockResolver::resolve`] does.
+    pub async fn commit_known(&self, lock_ts: u64, keys: Vec<Bytes>, backoff: &mut Backoff) -> Result<()> {
+        let status = self.status_cache.get(&lock_ts).map(|status| *status);
+        match status {
+            Some(status @ TxnStatus::Committed(_)) => self.resolve_keys(lock_ts, status, keys, backoff).await,
+            _ => Ok(()),
+        }
+    }
+
     /// Like [`LockResolver::resolve`] for a reader that can read through locks, and so need not wait until
     /// they are resolved.
     ///

@@ -10,6 +10,7 @@ use ahash::AHashMap;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_base::future::boxed;
+use rutile_kv_engine::in_unit_tests;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CommandPri, Context, ResolveLockRequest, ResolveLockResponse};
 
@@ -26,6 +27,11 @@ use crate::scheduler::blocking::run_blocking;
 const BATCH_KEYS_MAX: usize = 2048;
 /// Maximum number of concurrent writes, which share disk syncs.
 const BATCHES_MAX: usize = 8;
+
+/// Returns the number of ascending keys from which their locks are read with one scan.
+fn scan_keys_min() -> usize {
+    if in_unit_tests!() { 3 } else { 256 }
+}
 
 /// The commit timestamps of transactions by their start timestamps. Zero stands for a rollback.
 type Statuses = AHashMap<Timestamp, Timestamp>;
@@ -69,13 +75,7 @@ pub fn resolve_lock_where<'a>(
             for concurrent in keys(&req.keys).chunks(BATCHES_MAX * BATCH_KEYS_MAX) {
                 let mut writes = Vec::new();
                 for batch in concurrent.chunks(BATCH_KEYS_MAX) {
-                    writes.push(resolve_keys(
-                        scheduler,
-                        &ctx,
-                        batch,
-                        start_ts,
-                        Timestamp(req.commit_version),
-                    ));
+                    writes.push(resolve_keys(scheduler, &ctx, batch, start_ts, &statuses));
                 }
                 futures::future::try_join_all(writes).await?;
             }
@@ -127,8 +127,12 @@ async fn resolve_keys(
     ctx: &Context,
     keys: &[Key],
     start_ts: Timestamp,
-    commit_ts: Timestamp,
+    statuses: &Statuses,
 ) -> Result<()> {
+    if keys.len() >= scan_keys_min() && keys.is_sorted_by(|a, b| a < b) {
+        return resolve_adjacent_keys(scheduler, ctx, keys, statuses).await;
+    }
+    let commit_ts = statuses[&start_ts];
     scheduler
         .run(ctx, keys, |txn, reader| {
             keys.iter().try_for_each(|key| {
@@ -138,8 +142,7 @@ async fn resolve_keys(
         .await
 }
 
-/// Resolves the locks on some sorted keys of a page. It reads them again with one scan, instead of a lookup
-/// for each.
+/// Resolves the locks on some ascending keys. It reads them with one scan, instead of a lookup for each.
 async fn resolve_adjacent_keys(
     scheduler: &Scheduler,
     ctx: &Context,

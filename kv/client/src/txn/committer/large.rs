@@ -280,8 +280,15 @@ impl Committer {
             match step {
                 _ if count == 0 => {}
                 Step::Prewrite(floor) => {
-                    let all_items = (0..count).collect();
+                    let all_items: Vec<usize> = (0..count).collect();
                     let mut backoff = Backoff::new(Backoff::WRITE_MS);
+                    // The prewrite would report each lock that a range lock has passed, and then be repeated.
+                    for start_ts in &self.passed_txns {
+                        self.core
+                            .resolver
+                            .commit_known(*start_ts, self.keys(&all_items), &mut backoff)
+                            .await?;
+                    }
                     self.prewrite(all_items, floor, &mut backoff).await?;
                 }
                 Step::RollBack => {
