@@ -11,6 +11,7 @@ use rutile_expr::EvalContext;
 use rutile_kv_raftstore::RegionSnapshot;
 use rutile_kv_raftstore::region_error::key_not_in_region;
 use rutile_kv_txn::Scheduler;
+use rutile_kv_txn::lock_manager::span::KeySpan;
 use rutile_kv_txn::mvcc::ReadOptions;
 use rutile_kv_txn::read::replica::{ReadScope, read_snapshot};
 use rutile_kv_txn::scheduler::blocking::{account, long_group};
@@ -113,6 +114,10 @@ impl Endpoint {
         }
         let options = ReadOptions::from_context(&ctx, Timestamp(request.start_ts));
         let (lowest, highest) = bounds(&ranges);
+        // Reading through locks would rule out the column cache.
+        self.scheduler
+            .log_decisions_in(&ctx, &KeySpan { start: lowest.clone(), end: highest.clone() })
+            .await?;
         let scope = ReadScope::Range(&lowest, &highest);
         let snapshot = read_snapshot(&self.scheduler, &ctx, &options, scope).await?;
         self.scheduler.timestamps().check_safe_point(options.ts)?;

@@ -23,6 +23,10 @@ pub enum Bug {
     VoteDespiteSupport,
     /// A peer computes the checksum of an entry that it replays after a crash.
     HashDuringReplay,
+    /// An entry changes a key without the commit record of its decided lock.
+    OverwriteDecidedLock,
+    /// An entry takes the commit records of decided locks along without latching their keys.
+    CarryWithoutLatch,
 }
 
 /// The panic payload that unwinds a step when its store crashes.
@@ -72,8 +76,14 @@ pub fn unique_id() -> Option<u64> {
 }
 
 /// Returns whether the test has injected `bug`.
-pub(crate) fn is_injected(bug: Bug) -> bool {
+#[must_use]
+pub fn is_injected(bug: Bug) -> bool {
     INJECTED_BUG.get() == Some(bug)
+}
+
+/// Injects a bug into the running simulation, or removes it.
+pub fn inject(bug: Option<Bug>) {
+    INJECTED_BUG.set(bug);
 }
 
 /// Checks that all peers apply the same entry at each index.

@@ -261,7 +261,8 @@ impl ClientService<'_> {
 
     pub async fn kv_commit(&self, req: CommitRequest) -> CommitResponse {
         require!(check_keys(&TXN_KEYS, &req.keys));
-        self.0.kv_commit(req).await
+        // Only a node is trusted to tell that all prewrites of a transaction have succeeded.
+        self.0.kv_commit(CommitRequest { may_defer: false, ..req }).await
     }
 
     pub async fn kv_cleanup(&self, req: CleanupRequest) -> CleanupResponse {

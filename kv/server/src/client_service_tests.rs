@@ -278,3 +278,21 @@ async fn timestamps_that_pd_has_not_issued_do_not_raise_max_ts() {
     let latest = GetRequest { key: "mykey".into(), version: u64::MAX, ..Default::default() };
     assert_eq!(client.kv_get(latest).await.value.len(), 5000);
 }
+
+#[tokio::test]
+async fn client_cannot_defer_a_commit() {
+    let service = store().await;
+    let keys = vec![Bytes::from("a")];
+    let prewritten =
+        service.kv_prewrite(PrewriteRequest { use_async_commit: true, ..prewrite(&keys, 20) }).await;
+    let commit_version = prewritten.min_commit_ts;
+    let request =
+        CommitRequest { keys, start_version: 20, commit_version, may_defer: true, ..Default::default() };
+    let client = ClientService(&service);
+    let mut commit = Box::pin(client.kv_commit(request));
+    assert!(futures::poll!(&mut commit).is_pending());
+    let read =
+        service.kv_get(GetRequest { key: "a".into(), version: commit_version, ..Default::default() }).await;
+    assert!(read.error.is_some_and(|error| error.locked.is_some()), "the store has noted the decision");
+    assert_eq!(commit.await.error, None);
+}

@@ -23,6 +23,14 @@ pub static PIPELINED_COMMITS: LazyLock<IntCounter> = LazyLock::new(|| {
     )
 });
 
+/// Commit requests whose records were written by another request.
+pub static DEFERRED_COMMITS: LazyLock<IntCounter> = LazyLock::new(|| {
+    counter(
+        "rutile_kv_deferred_commits_total",
+        "Commit requests whose records were written by another request",
+    )
+});
+
 /// Lock requests that had to queue.
 pub static LOCK_WAITS: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_lock_waits_total", "Lock requests that had to queue"));

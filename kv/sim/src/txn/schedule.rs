@@ -2,7 +2,7 @@
 //!
 //! A step is one store request of the path's clients. Each client has one request in flight at a time. The
 //! request of a step is held back until the step's events are complete, and a last step without a request
-//! follows the path. The text `async:4=lose-response,5=split1,5=writers` names a path and three events.
+//! follows the path. A deferred commit counts as in flight only until its store has noted it. The text `async:4=lose-response,5=split1,5=writers` names a path and three events.
 
 use std::fmt;
 use std::str::FromStr;
@@ -299,6 +299,7 @@ impl Runner {
             self.cluster.clients[client].paused_until = 0;
             self.gates[client].release(held, delivery);
         }
+        self.finish_deferred_commits(schedule.path);
         // Rivals may still wait for the locks of a dead client.
         while !self
             .run_for(EVENT_STEPS_MAX, |cluster| cluster.clients.iter().all(|client| !client.is_running()))
@@ -310,8 +311,21 @@ impl Runner {
         Trial { steps, anomalies, has_committed }
     }
 
+    /// Waits for the responses to deferred commits, and lets the clients repeat those that the last events have
+    /// made fail.
+    fn finish_deferred_commits(&mut self, path: &Path) {
+        loop {
+            let was_deferred = self.gates.iter().any(|gate| gate.has_deferred_commit());
+            match self.next_request(path) {
+                Some((client, held)) => self.gates[client].release(held, Delivery::Normal),
+                None if was_deferred => {}
+                None => return,
+            }
+        }
+    }
+
     /// Restores the path's regions and the initial rows.
-    fn set_up(&mut self, schedule @ Schedule { path, events }: &Schedule) {
+    pub(super) fn set_up(&mut self, schedule @ Schedule { path, events }: &Schedule) {
         for row in INITIAL_ROWS {
             if path.layout.iter().any(|(first, _)| *first == row) {
                 self.split(row)

@@ -5,12 +5,13 @@ use std::sync::{Arc, LazyLock};
 
 use rutile_client::LockWait;
 use rutile_kv_engine::{Cf, IterOptions};
+use rutile_kv_raftstore::sim_hooks;
 use rutile_proto::key::{data_key, txn_pd_key};
 
-use super::checker::AnomalyKind;
+use super::checker::{Anomaly, AnomalyKind};
 use super::cluster::{ClientOptions, ClientProcess, Cluster, FaultMix, Report, STORES, run};
 use super::outcomes::read_records;
-use super::paths::Action::Insert;
+use super::paths::Action::{Insert, Write};
 use super::paths::{Action, Kind, Program};
 use super::recovery::RecoveryBranch;
 use super::schedule::{Runner, Schedule};
@@ -199,6 +200,58 @@ fn detects_follower_reads_ahead_of_the_read_index() {
 #[cfg_attr(not(test_build), ignore = "needs the test build")]
 fn detects_rollback_of_committed_secondary_keys() {
     assert_detected(Bug::RollBackCommitted, &[AnomalyKind::LostUpdate]);
+}
+
+/// Asserts that `run` finds an anomaly within some attempts if the stores have the bug, and none without it.
+fn assert_store_bug_is_detected(bug: sim_hooks::Bug, run: impl Fn(&mut Runner) -> Vec<Anomaly>) {
+    const ATTEMPTS: usize = 10;
+    let find_anomaly = |bug| {
+        let mut runner = Runner::new(None);
+        sim_hooks::inject(bug);
+        (0..ATTEMPTS).find_map(|_| run(&mut runner).into_iter().next())
+    };
+    let anomaly = find_anomaly(Some(bug)).expect("the bug is detected");
+    println!("{bug:?} is detected as {:?}: {}", anomaly.kind, anomaly.message);
+    let anomaly = find_anomaly(None);
+    assert!(anomaly.is_none(), "{anomaly:?}");
+}
+
+#[test]
+#[cfg_attr(not(test_build), ignore = "needs the test build")]
+fn detects_write_that_replaces_a_decided_lock() {
+    // The rivals follow the last step.
+    let schedule: Schedule = "async:99=writers".parse().unwrap();
+    assert_store_bug_is_detected(sim_hooks::Bug::OverwriteDecidedLock, |runner| {
+        runner.run(&schedule).anomalies
+    });
+}
+
+/// The entry that carries the record must be built while the next prewrite of the key is being replicated. Two
+/// sessions therefore take turns on the same rows, while others write to the same regions.
+#[test]
+#[cfg_attr(not(test_build), ignore = "needs the test build")]
+fn detects_commit_record_that_is_carried_without_its_latch() {
+    const ACTIONS: [&[Action]; 4] = [&[Write(1), Write(2)], &[Write(1), Write(2)], &[Write(0)], &[Write(3)]];
+    let two_regions: Schedule = "async:".parse().unwrap();
+    assert_store_bug_is_detected(sim_hooks::Bug::CarryWithoutLatch, |runner| {
+        runner.set_up(&two_regions);
+        let cluster = &mut runner.cluster;
+        for (id, actions) in ACTIONS.into_iter().enumerate() {
+            let client =
+                cluster.spawn(ClientOptions { id, ..Default::default() }, move |mut session| async move {
+                    for _ in 0..8 {
+                        session
+                            .run_program(Program::new(Kind::Pessimistic, actions), LockWait::TimeoutMs(5_000))
+                            .await;
+                    }
+                });
+            cluster.clients.push(client);
+        }
+        cluster.run_until("the sessions have ended", |cluster| {
+            !cluster.clients.iter().any(ClientProcess::is_running)
+        });
+        cluster.check().1
+    });
 }
 
 /// A new leader would not know the successor's lock, so only a split makes the first commit fail alone. The

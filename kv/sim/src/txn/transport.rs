@@ -28,6 +28,8 @@ use super::recovery::RecoveryBranch;
 const FEED_POLL_INTERVAL_MS: u64 = 10;
 /// The locks of a large transaction take this long to resolve, as if there were many of them.
 const SPAN_RESOLUTION_MS: u64 = 50;
+/// Time in which a request of a schedule reaches its store, and is noted there.
+const DELIVERY_MS: u64 = 30;
 
 /// A bug that a test plants to verify that the simulation detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +180,7 @@ impl Transport for SimTransport {
     }
 
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
-        let (delivery, _in_flight) = match &self.gate {
+        let (delivery, in_flight) = match &self.gate {
             Some(gate) => gate.pass(store, &request).await,
             None => (Delivery::Normal, Arc::default()),
         };
@@ -195,6 +197,14 @@ impl Transport for SimTransport {
         }
         let network = Arc::clone(&self.network);
         let bug = self.bug;
+        let _unanswered = match (&self.gate, &request) {
+            // The next step must not wait for the response, or no event would meet a decided lock.
+            (Some(gate), StoreRequest::Commit(commit)) if commit.may_defer => {
+                tokio::spawn(sleep_ms(DELIVERY_MS).map(|()| drop(in_flight)));
+                Arc::clone(&gate.deferred_commits)
+            }
+            _ => in_flight,
+        };
         let call = self
             .network
             .call_store(store, move |service| Box::pin(serve(network, service, store, request, bug)));
@@ -314,6 +324,8 @@ pub(super) struct Gate {
     held: Mutex<VecDeque<HeldRequest>>,
     /// Has a strong reference while the last request that passed is unanswered.
     in_flight: Mutex<Weak<()>>,
+    /// Has a further reference for each deferred commit that is unanswered. Those do not count as in flight.
+    deferred_commits: Arc<()>,
 }
 
 impl Gate {
@@ -325,6 +337,10 @@ impl Gate {
 
     pub(super) fn has_request_in_flight(&self) -> bool {
         self.in_flight.lock().strong_count() > 0
+    }
+
+    pub(super) fn has_deferred_commit(&self) -> bool {
+        Arc::strong_count(&self.deferred_commits) > 1
     }
 
     /// Returns the oldest or the newest request for which the client still waits, once the previous one has

@@ -73,6 +73,15 @@ pub fn commit_lock(
     Ok(())
 }
 
+/// Returns the record that commits a lock at `commit_ts`. A pessimistic lock has none.
+#[must_use]
+pub fn commit_record(lock: &Lock, commit_ts: Timestamp) -> Option<Write> {
+    let mut write =
+        Write::new(WriteType::from_lock(lock.lock_type)?, lock.start_ts, lock.short_value.clone());
+    write.has_overlapped_rollback = lock.rollback_ts.contains(&commit_ts);
+    Some(write)
+}
+
 /// Writes the commit record of a lock. Returns false for a shared lock if another transaction's record
 /// already exists at `commit_ts` and serves the same purpose.
 ///
@@ -86,11 +95,10 @@ pub fn put_commit_record(
     lock: &Lock,
     commit_ts: Timestamp,
 ) -> Result<bool> {
-    let Some(write_type) = WriteType::from_lock(lock.lock_type) else { return Ok(true) };
+    let Some(mut write) = commit_record(lock, commit_ts) else { return Ok(true) };
     if commit_ts <= lock.start_ts {
         return Err(Error::InvalidRequest(format!("commit_ts {commit_ts} <= start_ts {}", lock.start_ts)));
     }
-    let mut write = Write::new(write_type, lock.start_ts, lock.short_value.clone());
     if lock.shared {
         let previous = reader.seek_write(key, commit_ts)?;
         if previous.as_ref().is_some_and(|(ts, _)| *ts == commit_ts) {
@@ -102,10 +110,10 @@ pub fn put_commit_record(
             txn.delete_write(key, ts);
         }
         if lock.primary != key.raw() {
-            write = Write::new_shared_lock_record(lock.start_ts);
+            let has_overlapped_rollback = write.has_overlapped_rollback;
+            write = Write { has_overlapped_rollback, ..Write::new_shared_lock_record(lock.start_ts) };
         }
     }
-    write.has_overlapped_rollback = lock.rollback_ts.contains(&commit_ts);
     txn.put_write(key, commit_ts, &write);
     Ok(true)
 }

@@ -9,13 +9,14 @@ use super::{check_commit_ts, keys};
 use crate::actions;
 use crate::actions::reader::CommandReader;
 use crate::error::{Error, Result};
+use crate::lock_manager::decisions::Decision;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::scheduler::Scheduler;
 
 /// Commits all keys of the request atomically (the second phase). If lock resolution already committed them
 /// at another timestamp, or the store has chosen one, the response reports it. A transaction is never
-/// committed at two timestamps.
+/// committed at two timestamps. The request may be [deferred](crate::scheduler::deferred_commit).
 ///
 /// # Errors
 ///
@@ -35,6 +36,9 @@ async fn commit_at_allowed_ts(scheduler: &Scheduler, req: &CommitRequest) -> Res
     let commit_ts = Timestamp(req.commit_version);
     check_commit_ts(start_ts, commit_ts)?;
     let keys = keys(&req.keys);
+    if req.may_defer && scheduler.defer_commit(&ctx, &keys, Decision { start_ts, commit_ts }).await? {
+        return Ok(commit_ts);
+    }
     let mut latched = scheduler.start(&ctx, keys.iter()).await?;
     let mut committed = commit_all(&mut latched.reader, &keys, start_ts, commit_ts);
     if matches!(committed, Err(Error::CommitTsExpired { .. }))

@@ -89,7 +89,9 @@ pub fn prewrite(scheduler: &Scheduler, mut req: PrewriteRequest) -> BoxFuture<'_
             latched.reader.memory().check_current()?;
             let records = match &outcome {
                 Ok(PrewriteOutcome::Prewritten(txn, ..))
-                    if is_pipelined && props.kind == CommitKind::OnePhase =>
+                    if is_pipelined
+                        && props.kind == CommitKind::OnePhase
+                        && !latched.reader.has_decided() =>
                 {
                     commit_records(txn)
                 }

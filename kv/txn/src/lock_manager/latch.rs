@@ -121,6 +121,13 @@ impl Latches {
         Some(guard)
     }
 
+    /// Returns whether no command holds the latch of a key at the moment.
+    #[must_use]
+    pub fn is_free(&self, key: &[u8]) -> bool {
+        let hash = self.0.hasher.hash_one(key);
+        !self.0.shard(hash).lock().contains_key(&hash)
+    }
+
     /// Returns the distinct hashes of `keys`, in ascending order.
     fn hashes_of<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> SmallVec<[u64; 8]> {
         let mut hashes: SmallVec<[u64; 8]> = keys.map(|key| self.0.hasher.hash_one(key)).collect();

@@ -7,10 +7,11 @@
 //! A region's locks are valid for one term. When the leader's region splits, locks move with their keys and
 //! are valid in the new region's first term, which no other leader can precede. Access to a key is serialized
 //! by its latch.
+//!
+//! The region's [decisions](super::decisions) are kept here too, because they must last as long as its locks.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -26,9 +27,10 @@ use rutile_proto::key::in_range;
 use rutile_proto::{errorpb, metapb};
 use smallvec::SmallVec;
 
+use super::decisions::{Decision, Decisions, Logged};
 use super::mode::Holder;
 use super::range_locks::{RangeLockId, RangeLockTable};
-use super::span::KeySpan;
+use super::span::{Bounds, KeySpan, bounds};
 use crate::error::{Error, Result};
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{KeyLocks, Lock, LockRef, has_lock, locks_to_bytes, parse_locks};
@@ -54,6 +56,7 @@ struct RegionLocks {
     version: u64,
     locks: Locks,
     ranges: RangeLockTable,
+    decisions: Decisions,
     /// A handover is being prepared; until this time, new key locks are replicated.
     closed_until: Option<Instant>,
 }
@@ -81,6 +84,8 @@ pub struct RegionView {
     state: Arc<Mutex<RegionLocks>>,
     /// Whether the region had range locks when the view was taken. None can be added over latched keys.
     has_ranges: bool,
+    /// Likewise for noted decisions.
+    has_decisions: bool,
     term: u64,
     version: u64,
 }
@@ -123,6 +128,7 @@ impl MemoryLocks {
                 .into_iter()
                 .partition(|(k, _)| in_range(k, &region.start_key, &region.end_key));
             state.locks = keep;
+            state.decisions = state.decisions.split_off(&KeySpan::of_region(region));
             state.version = version;
             self.0.release(removed);
             self.0.change_ranges(&mut state.ranges, |ranges| {
@@ -130,8 +136,9 @@ impl MemoryLocks {
             });
         }
         let has_ranges = !state.ranges.is_empty();
+        let has_decisions = !state.decisions.is_empty();
         drop(state);
-        RegionView { inner: self.0.clone(), state: shared, has_ranges, term, version }
+        RegionView { inner: self.0.clone(), state: shared, has_ranges, has_decisions, term, version }
     }
 
     /// Returns whether any of `keys` has a lock on or over it in a region, in whichever term.
@@ -143,6 +150,21 @@ impl MemoryLocks {
         keys.iter()
             .map(Key::encoded)
             .any(|key| state.locks.contains_key(key) || !state.ranges.holders(key).is_empty())
+    }
+
+    /// Passes the raw key and the decision of each note in an encoded span of a region to `visit`. The notes may
+    /// belong to any term, because a decision never becomes false.
+    pub fn visit_decisions(
+        &self,
+        region_id: RegionId,
+        span: Bounds<'_>,
+        mut visit: impl FnMut(&Bytes, Decision),
+    ) {
+        let shared = self.0.regions.get(&region_id).map(|state| Arc::clone(state.value()));
+        let Some(shared) = shared else { return };
+        for (_, raw_key, decision) in shared.lock().decisions.range(span) {
+            visit(raw_key, decision);
+        }
     }
 
     /// Returns the encoded key from which a transaction's exclusive range locks reach up to the encoded `key`
@@ -183,9 +205,16 @@ impl MemoryLocks {
             let ranges =
                 self.0.change_ranges(&mut parent.ranges, |all| all.split_off(&KeySpan::of_region(region)));
             self.0.bytes.fetch_add(ranges.bytes(), Ordering::Relaxed);
-            if !moved.is_empty() || !ranges.is_empty() {
-                let state =
-                    RegionLocks { term: FIRST_TERM, version, locks: moved, ranges, closed_until: None };
+            let decisions = parent.decisions.split_off(&KeySpan::of_region(region));
+            if !moved.is_empty() || !ranges.is_empty() || !decisions.is_empty() {
+                let state = RegionLocks {
+                    term: FIRST_TERM,
+                    version,
+                    locks: moved,
+                    ranges,
+                    decisions,
+                    closed_until: None,
+                };
                 let replaced = self.0.regions.insert(region.id(), Arc::new(Mutex::new(state)));
                 test_assert!(
                     replaced.is_none_or(|replaced| replaced.lock().locks.is_empty()),
@@ -273,6 +302,7 @@ impl Inner {
             tracing::warn!(%region_id, keys = state.locks.len(), "locks were lost in an election");
         }
         self.release(std::mem::take(&mut state.locks));
+        state.decisions = Decisions::default();
         self.bytes.fetch_sub(std::mem::take(&mut state.ranges).bytes(), Ordering::Relaxed);
     }
 
@@ -320,12 +350,6 @@ impl Inner {
     }
 }
 
-/// Converts `[start, end)` to range bounds. An empty end is unbounded, and an end before the start gives an
-/// empty range.
-fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
-    (Bound::Included(start), if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.max(start)) })
-}
-
 /// Removes one transaction's lock on a key and returns the number of bytes freed.
 fn remove_lock(locks: &mut Locks, encoded: &[u8], start_ts: Timestamp) -> Option<usize> {
     let stored = locks.get_mut(encoded)?;
@@ -360,6 +384,35 @@ impl RegionView {
 
     fn with_ranges<R>(&self, f: impl FnOnce(&mut RangeLockTable) -> R) -> Option<R> {
         self.with_state(|state| self.inner.change_ranges(&mut state.ranges, f))
+    }
+
+    /// Runs `f` on the region's noted decisions, unless the view is stale.
+    pub fn with_decisions<R>(&self, f: impl FnOnce(&mut Decisions) -> R) -> Option<R> {
+        self.with_state(|state| f(&mut state.decisions))
+    }
+
+    /// Returns whether the region had noted decisions when the view was taken.
+    #[must_use]
+    pub fn has_decisions(&self) -> bool {
+        self.has_decisions
+    }
+
+    /// Notes a decision for latched keys. Returns `None`, and notes nothing, if there is no room, the view is
+    /// stale, or a handover is being prepared.
+    #[must_use]
+    pub fn note_decision(&self, keys: &[Key], decision: Decision) -> Option<Vec<Logged>> {
+        self.with_state(|state| if state.is_closed() { None } else { state.decisions.note(keys, decision) })?
+    }
+
+    /// Returns the keys that have a noted decision, but no in-memory key lock.
+    #[must_use]
+    pub fn unlocked_decided_keys(&self) -> Vec<Key> {
+        self.with_state(|state| {
+            let notes = state.decisions.range(bounds(&[], &[]));
+            let unlocked = notes.filter(|(encoded, ..)| !state.locks.contains_key(*encoded));
+            unlocked.map(|(_, raw_key, _)| Key::from_raw(raw_key)).collect()
+        })
+        .unwrap_or_default()
     }
 
     /// Returns whether the region still has the view's term and epoch. A stale view shows no locks, and never

@@ -3,6 +3,7 @@
 
 pub mod concurrency;
 pub mod deadlock;
+pub mod decisions;
 mod in_flight_batch;
 mod key_shards;
 pub mod latch;

@@ -20,6 +20,16 @@ pub fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
+/// The bounds of a range query on an ordered map.
+pub type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
+/// Converts `[start, end)` to range bounds. An empty end is unbounded, and an end before the start gives an
+/// empty range.
+#[must_use]
+pub fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> Bounds<'a> {
+    (Bound::Included(start), if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.max(start)) })
+}
+
 impl KeySpan {
     /// Returns `[start, end)`, or `None` if it holds no key.
     #[must_use]

@@ -77,6 +77,8 @@ pub struct ReadOptions {
     pub skip_cache: bool,
     /// Whether a point read fails on any stored lock, and on a version newer than `ts`.
     pub report_locks: bool,
+    /// Whether the reader uses the commit timestamps of the versions, which a lock that it reads through lacks.
+    pub needs_commit_ts: bool,
 }
 
 impl ReadOptions {
@@ -91,6 +93,7 @@ impl ReadOptions {
             key_only: false,
             skip_cache: ctx.not_fill_cache,
             report_locks: ctx.report_locks,
+            needs_commit_ts: false,
         }
     }
 

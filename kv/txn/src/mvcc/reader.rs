@@ -30,14 +30,16 @@ pub enum TxnRecord {
     None { overlapped: Option<Write> },
 }
 
-/// A write record that is proposed, but may not be applied yet. It is newer than the stored versions of its
-/// key.
+/// A write record that may not be applied yet. It is newer than the stored versions of its key.
 #[derive(Debug, Clone)]
 pub struct PendingRecord {
     /// The encoded key.
     pub key: Bytes,
     pub commit_ts: Timestamp,
     pub write: Write,
+    /// Whether the record commits a stored lock whose transaction is [decided](crate::scheduler::deferred_commit).
+    /// Otherwise it belongs to a [pipelined commit](crate::scheduler::pipeline), which may still fail.
+    pub replaces_lock: bool,
 }
 
 /// The source of the record that a reader has returned last.
@@ -98,17 +100,32 @@ impl MvccReader {
         MvccReader { pending, ..self }
     }
 
-    /// Returns whether the reader sees any pending record.
-    #[must_use]
-    pub fn has_pending(&self) -> bool {
-        !self.pending.is_empty()
+    /// Returns the records of the decided locks, which the reader sees instead of those locks.
+    pub fn decided_records(&self) -> impl Iterator<Item = &PendingRecord> {
+        self.pending.iter().filter(|record| record.replaces_lock)
     }
 
-    /// Returns the newest pending Put or Delete of `key`.
+    /// Returns whether the reader sees any decided lock as committed.
+    #[must_use]
+    pub fn has_decided(&self) -> bool {
+        self.decided_records().next().is_some()
+    }
+
+    fn pipelined_records(&self) -> impl Iterator<Item = &PendingRecord> {
+        self.pending.iter().filter(|record| !record.replaces_lock)
+    }
+
+    /// Returns whether the reader sees any record of a pipelined commit.
+    #[must_use]
+    pub fn has_pending(&self) -> bool {
+        self.pipelined_records().next().is_some()
+    }
+
+    /// Returns the newest Put or Delete of `key` that belongs to a pipelined commit.
     #[must_use]
     pub fn pending_version(&self, key: &Key) -> Option<&PendingRecord> {
         let versions =
-            self.pending.iter().filter(|record| record.key == key.encoded() && record.write.is_data());
+            self.pipelined_records().filter(|record| record.key == key.encoded() && record.write.is_data());
         versions.max_by_key(|record| record.commit_ts)
     }
 
@@ -129,6 +146,9 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn load_locks(&self, key: &Key) -> Result<KeyLocks> {
+        if self.decided_records().any(|record| record.key == key.encoded()) {
+            return Ok(KeyLocks::new());
+        }
         let mut cursor = Cursor(self.cache_cursor.load(Ordering::Relaxed));
         if let Some(locks) = self.cache.as_ref().and_then(|cache| cache.locks(key.encoded(), &mut cursor)) {
             self.cache_cursor.store(cursor.0, Ordering::Relaxed);
@@ -211,11 +231,13 @@ impl MvccReader {
         if pending().next().is_some() {
             let newest =
                 pending().filter(|record| record.commit_ts <= ts).max_by_key(|record| record.commit_ts);
-            let Some(PendingRecord { commit_ts, write, .. }) = newest.cloned() else {
+            let Some(PendingRecord { commit_ts, write, replaces_lock, .. }) = newest.cloned() else {
                 return self.seek_stored(key, ts);
             };
-            // A stored rollback record can have any timestamp.
-            if ts != Timestamp::MAX
+            // A stored rollback record can have any timestamp. A pipelined commit has chosen a later one, but a
+            // lock may have been there before the rollback.
+            let may_be_older = replaces_lock && self.snapshot.timestamp_bound(key.encoded()) > commit_ts;
+            if (ts != Timestamp::MAX || may_be_older)
                 && let Some((stored_ts, stored)) =
                     self.seek_stored(key, ts)?.filter(|(at, _)| *at > commit_ts)
             {

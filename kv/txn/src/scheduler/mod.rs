@@ -2,6 +2,7 @@
 //! Counterpart of TiKV's `TxnScheduler`.
 
 pub mod blocking;
+pub mod deferred_commit;
 pub(crate) mod detached;
 mod handover;
 mod lock_tracker;
@@ -18,10 +19,12 @@ use std::sync::{Arc, OnceLock};
 
 use rutile_kv_engine::{Cf, in_unit_tests};
 use rutile_kv_raftstore::region_error::key_not_in_region;
+use rutile_kv_raftstore::sim_hooks::{self, Bug};
 use rutile_kv_raftstore::{Modify, RaftKv, RegionSnapshot, WriteData};
 use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::kvrpcpb;
 
+use self::deferred_commit::decided_records;
 use self::detached::Detached;
 use self::handover::LockHandover;
 use self::locking::{RangeLockManager, RangeLocks};
@@ -72,9 +75,22 @@ struct Inner {
 #[derive(Clone)]
 pub struct Scheduler(Arc<Inner>);
 
+/// The latches of a command.
+type HeldLatches = (RangeLatchGuard, LatchGuard);
+
+/// The commits whose versions a command sees although they are not applied. It waits for the others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unapplied {
+    None,
+    /// [Deferred commits](deferred_commit), unless the command latches a range.
+    Decided,
+    /// Those, and [pipelined commits](pipeline).
+    DecidedAndPipelined,
+}
+
 /// A write command that holds its latches and snapshot but has not yet written.
 pub struct LatchedCommand {
-    latches: (RangeLatchGuard, LatchGuard),
+    latches: HeldLatches,
     /// The encoded range that the command has latched besides its keys. Only unit tests record it.
     latched_range: Option<Box<KeySpan>>,
     released_ranges: RangeLocks,
@@ -301,11 +317,11 @@ impl Scheduler {
         ctx: &kvrpcpb::Context,
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
     ) -> Result<LatchedCommand> {
-        self.latch(ctx, keys, None, None, false).await
+        self.latch(ctx, keys, None, None, Unapplied::None).await
     }
 
-    /// Like `start`. If `is_pipelined`, it does not wait for [pending commits](pipeline), and the reader sees
-    /// their versions.
+    /// Like `start`, but the reader sees [decided locks](deferred_commit) as versions. If `is_pipelined`, it does
+    /// not wait for [pending commits](pipeline) either, and the reader sees their versions.
     ///
     /// # Errors
     ///
@@ -316,7 +332,8 @@ impl Scheduler {
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
         is_pipelined: bool,
     ) -> impl Future<Output = Result<LatchedCommand>> {
-        self.latch(ctx, keys, None, None, is_pipelined)
+        let unapplied = if is_pipelined { Unapplied::DecidedAndPipelined } else { Unapplied::Decided };
+        self.latch(ctx, keys, None, None, unapplied)
     }
 
     /// Like `start`, but also excludes all other commands from a raw `range`.
@@ -330,7 +347,7 @@ impl Scheduler {
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
         range: Option<KeySpan>,
     ) -> Result<LatchedCommand> {
-        self.latch(ctx, keys, range, None, false).await
+        self.latch(ctx, keys, range, None, Unapplied::None).await
     }
 
     /// Like [`Scheduler::start_pipelined`] and [`Scheduler::start_with_range`], but fails with `MustWait`
@@ -356,7 +373,8 @@ impl Scheduler {
         if !predecessors.precede(&snapshot) {
             return Err(Error::MustWait);
         }
-        self.open(ctx, keys.iter(), range, latches, snapshot, predecessors)
+        let latched = self.open(ctx, keys.iter(), range.as_ref(), latches, snapshot, predecessors)?;
+        if range.is_some() && latched.reader.has_decided() { Err(Error::MustWait) } else { Ok(latched) }
     }
 
     /// Starts a command that releases, renews or validates range locks. It does not wait for writers, unless
@@ -373,7 +391,7 @@ impl Scheduler {
         locks: &RangeLocks,
     ) -> Result<LatchedCommand> {
         let first_key = locks.hull.as_ref().map(|hull| hull.start.clone());
-        self.latch(ctx, keys, range, first_key, false).await
+        self.latch(ctx, keys, range, first_key, Unapplied::Decided).await
     }
 
     /// Takes the latches and the snapshot. `extra_key` conflicts only with range latches.
@@ -383,18 +401,25 @@ impl Scheduler {
         keys: impl Iterator<Item = &'a Key> + Clone + Send,
         range: Option<KeySpan>,
         extra_key: Option<bytes::Bytes>,
-        is_pipelined: bool,
+        unapplied: Unapplied,
     ) -> Result<LatchedCommand> {
         let single_keys = outside(keys.clone(), range.as_ref());
         let key_latches = self.0.latches.acquire(single_keys.clone().map(Key::encoded)).await;
         let raw_keys = single_keys.map(Key::raw).cloned().chain(extra_key).collect();
-        let latches = (self.0.range_latches.acquire(raw_keys, range.clone()).await, key_latches);
+        let mut latches = (self.0.range_latches.acquire(raw_keys, range.clone()).await, key_latches);
         loop {
             let predecessors = self.0.pending.of(keys.clone());
-            if predecessors.is_empty() || is_pipelined {
+            if predecessors.is_empty() || unapplied == Unapplied::DecidedAndPipelined {
                 let snapshot = self.snapshot(ctx).await?;
                 if predecessors.precede(&snapshot) {
-                    return self.open(ctx, keys, range, latches, snapshot, predecessors);
+                    let latched =
+                        self.open(ctx, keys.clone(), range.as_ref(), latches, snapshot, predecessors)?;
+                    let sees_decided = unapplied != Unapplied::None && range.is_none();
+                    if sees_decided || !latched.reader.has_decided() {
+                        return Ok(latched);
+                    }
+                    latches = Box::pin(self.log_decided_locks(ctx, latched)).await?;
+                    continue;
                 }
             }
             Box::pin(self.0.pending.drain(keys.clone())).await;
@@ -405,13 +430,13 @@ impl Scheduler {
     fn open<'a>(
         &self,
         ctx: &kvrpcpb::Context,
-        mut keys: impl Iterator<Item = &'a Key>,
-        range: Option<KeySpan>,
-        latches: (RangeLatchGuard, LatchGuard),
+        keys: impl Iterator<Item = &'a Key> + Clone,
+        range: Option<&KeySpan>,
+        latches: HeldLatches,
         snapshot: RegionSnapshot,
         predecessors: Predecessors,
     ) -> Result<LatchedCommand> {
-        if let Some(key) = keys.find(|key| !snapshot.contains(key.encoded())) {
+        if let Some(key) = keys.clone().find(|key| !snapshot.contains(key.encoded())) {
             return Err(key_not_in_region(key.raw(), snapshot.region()).into());
         }
         let view = self.0.memory_locks.view(snapshot.region(), snapshot.term());
@@ -419,7 +444,12 @@ impl Scheduler {
         let cache = self.0.version_caches.get(ctx.region_id());
         let cache = cache.filter(|known| self.0.raft.check_cached_read(ctx, &**known).is_some());
         let cache = cache.map(|known| known.view(ctx));
-        let mvcc = MvccReader::new(snapshot).with_cache(cache).with_pending(predecessors.records());
+        let mvcc = MvccReader::new(snapshot).with_cache(cache);
+        let mut pending = predecessors.records();
+        if view.has_decisions() {
+            pending.extend(decided_records(&view, &mvcc, keys, range)?);
+        }
+        let mvcc = mvcc.with_pending(pending);
         Ok(LatchedCommand {
             latches,
             latched_range: range.filter(|_| in_unit_tests!()).map(|range| Box::new(range.encoded())),
@@ -453,7 +483,7 @@ impl Scheduler {
         Ok(CommandReader::new(MvccReader::new(snapshot), view, self.0.lock_wait.clone()))
     }
 
-    /// Writes the command's changes.
+    /// Writes the command's changes, together with the region's [deferred commits](deferred_commit).
     ///
     /// # Cancel safety
     ///
@@ -474,9 +504,8 @@ impl Scheduler {
         if in_unit_tests!() {
             latched.assert_latched(txn.changes());
         }
-        let LatchedCommand { latches, released_ranges, reader, .. } = latched;
-        let view = reader.memory().clone();
-        let term = reader.snapshot().term();
+        let view = latched.reader.memory().clone();
+        let term = latched.snapshot().term();
         let disk_level_max = txn.changes().disk_level_max(ctx.disk_full_opt());
         let TxnChanges { mut modifies, mut shared, memory, released, .. } = txn.into_changes();
         let mut added = Vec::new();
@@ -501,7 +530,12 @@ impl Scheduler {
                 MemoryLockChange::Remove(key, start_ts) => removed.push((key, start_ts)),
             }
         }
-        let merged = if shared.is_empty() { Ok(Vec::new()) } else { merge_shared_locks(&reader, shared) };
+        let merged =
+            if shared.is_empty() { Ok(Vec::new()) } else { merge_shared_locks(&latched.reader, shared) };
+        let writes = merged.as_ref().is_ok_and(|merged| !merged.is_empty() || !modifies.is_empty());
+        let omits_records = in_unit_tests!() && sim_hooks::is_injected(Bug::OverwriteDecidedLock);
+        let carried = if writes && !omits_records { self.carried_records(ctx, &latched) } else { None };
+        let LatchedCommand { latches, released_ranges, reader, .. } = latched;
         drop(reader);
         let this = self.clone();
         let release = move |written: bool| {
@@ -526,10 +560,16 @@ impl Scheduler {
             release(true);
             return Ok(());
         }
+        if let Some(carried) = &carried {
+            modifies = carried.before(modifies);
+        }
         let ctx = write_context(ctx, term);
         let raft = self.0.raft.clone();
         let write = Detached::new(async move {
             let result = raft.write(&ctx, WriteData { modifies, disk_level_max }).await;
+            if let Some(carried) = carried.filter(|_| result.is_ok()) {
+                carried.on_applied();
+            }
             release(result.is_ok());
             result
         });

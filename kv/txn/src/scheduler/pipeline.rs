@@ -153,7 +153,7 @@ pub fn commit_records(txn: &MvccTxn) -> Option<Vec<PendingRecord>> {
         let Modify::Put(Cf::Write, versioned, record) = modify else { return None };
         let (key, commit_ts) = split_ts(versioned).ok()?;
         let write = WriteRef::parse(record).ok()?.to_owned();
-        Some(PendingRecord { key: versioned.slice_ref(key), commit_ts, write })
+        Some(PendingRecord { key: versioned.slice_ref(key), commit_ts, write, replaces_lock: false })
     };
     let changes = txn.changes();
     if changes.modifies.is_empty() || !changes.shared.is_empty() {
@@ -182,6 +182,7 @@ impl Scheduler {
         in_flight: InFlightLocks,
     ) -> Result<()> {
         let LatchedCommand { latches: (range_latch, key_latches), predecessors, reader, .. } = latched;
+        assert!(!reader.has_decided(), "a pipelined commit would replace a decided lock without its record");
         let snapshot = reader.snapshot();
         let changes = txn.into_changes();
         let failure = FailureFlag::default();

@@ -2,6 +2,7 @@
 
 mod async_commit;
 mod cached_reads;
+mod deferred_commit;
 mod deleted_keys;
 mod gc;
 mod late_requests;

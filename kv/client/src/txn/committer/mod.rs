@@ -35,6 +35,7 @@ use rutile_proto::kvrpcpb::{
     PrewriteRequest, PrewriteResponse, RangeLock, ReadVersion, TxnHeartBeatRequest,
 };
 use rutile_proto::lock::LARGE_TXN_SIZE_MIN;
+use rutile_proto::release::Release;
 
 use self::large::{Chunks, PrewrittenSpans};
 use self::protocol::{
@@ -87,6 +88,8 @@ const TTL_MS_MAX: u64 = 20_000;
 const WAIT_WHILE_LOCKED_MAX: Duration = Duration::from_millis(500);
 /// Transaction size up to which the minimum lock TTL is used.
 const SMALL_TXN_BYTES: usize = 16 << 10;
+/// The first release whose stores may defer the commit records of an async commit.
+const DEFERS_COMMITS: Release = Release(0, 6, 0);
 
 /// A region and the indexes of mutations in it.
 type Batch = (Arc<Region>, Vec<usize>);
@@ -121,6 +124,8 @@ struct Committer {
     /// Validation of the ranges that were scanned without range locks.
     reads: Option<ReadValidator>,
     gate: Option<Arc<dyn CommitGate>>,
+    /// Whether the prewrites have decided the transaction, so that the stores may defer its commit records.
+    may_defer_commit: bool,
     /// Shared by concurrent prewrite requests.
     progress: Mutex<Progress>,
 }
@@ -247,6 +252,7 @@ impl Committer {
             early_read: state.owed.early_read.clone(),
             reads,
             gate,
+            may_defer_commit: false,
             progress: Mutex::default(),
             spans: None,
             chunks: None,
@@ -283,7 +289,7 @@ impl Committer {
     }
 
     /// Runs the protocol. Range locks that a one-phase commit releases are removed from `held_ranges`.
-    async fn execute(self, held_ranges: &mut Vec<RangeLock>) -> Result<Timestamp> {
+    async fn execute(mut self, held_ranges: &mut Vec<RangeLock>) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let all_items: Vec<usize> = (0..self.items.len()).collect();
         let prewritten = match &self.chunks {
@@ -321,6 +327,9 @@ impl Committer {
                 return Box::pin(self.decide(error, true)).await;
             }
             let commit_ts = Timestamp(prewritten.min_commit_ts);
+            self.may_defer_commit = !self.core.is_on_tikv()
+                && *self.core.release.read() >= DEFERS_COMMITS
+                && !self.items.iter().any(TxnMutation::is_shared);
             self.commit_in_background(commit_ts, None);
             return Ok(commit_ts);
         }
@@ -987,6 +996,7 @@ impl Committer {
             commit_version: commit_ts.0,
             primary_key: self.primary.clone(),
             use_async_commit: self.protocol.is_async(),
+            may_defer: self.may_defer_commit,
             ..Default::default()
         }
     }

@@ -1,5 +1,7 @@
 //! The `KvBatchGet` command.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use rutile_base::future::MaybeReady;
 use rutile_kv_raftstore::RegionSnapshot;
@@ -12,6 +14,7 @@ use super::row_lookup::{RowKeyDecoder, rows_of_entries};
 use crate::cache_fill::MissKind;
 use crate::commands::{context_of, keys};
 use crate::error::{Error, Result};
+use crate::lock_manager::span::Bounds;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::mvcc::{Error as MvccError, ReadOptions};
@@ -22,6 +25,13 @@ use crate::scheduler::locking::{report_locks, try_report_locks};
 
 fn pair(key: &Key, version: VersionedValue) -> KvPair {
     KvPair { key: key.raw().clone(), value: version.value, commit_ts: version.commit_ts.0, error: None }
+}
+
+/// Returns the smallest encoded bounds that contain `keys`.
+pub(super) fn span_of(keys: &[Key]) -> Bounds<'_> {
+    let first = keys.iter().map(Key::encoded).min().unwrap_or_default();
+    let last = keys.iter().map(Key::encoded).max().unwrap_or_default();
+    (Bound::Included(first), Bound::Included(last))
 }
 
 /// Reads several keys at one timestamp. Returns the keys that exist or are locked, in request order.
@@ -66,7 +76,8 @@ fn read(
     awaited: Option<RegionSnapshot>,
 ) -> Result<BatchGetResponse> {
     let ctx = context_of(&req.context);
-    let options = ReadOptions::from_context(ctx, Timestamp(req.version));
+    let mut options = ReadOptions::from_context(ctx, Timestamp(req.version));
+    options.needs_commit_ts = req.need_commit_ts;
     let keys = keys(&req.keys);
     if ctx.report_locks && awaited.is_none() {
         try_report_locks(scheduler, ctx, &keys)?;
@@ -124,7 +135,11 @@ pub(super) fn read_keys(
         hits = cached.load(&loader, snapshot, keys, options.ts)?;
     }
     scheduler.timestamps().check_safe_point(options.ts)?;
-    let mut engine = snapshot.as_ref().map(|snapshot| (snapshot, PointGetter::new(snapshot, options)));
+    let mut options = options.clone();
+    if let Some(snapshot) = &snapshot {
+        scheduler.pass_decided_locks(snapshot, span_of(keys), &mut options);
+    }
+    let mut engine = snapshot.as_ref().map(|snapshot| (snapshot, PointGetter::new(snapshot, &options)));
     let mut pairs = Vec::with_capacity(keys.len());
     let mut bytes = 0;
     for (key, hit) in keys.iter().zip(hits) {

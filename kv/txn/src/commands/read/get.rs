@@ -6,7 +6,7 @@ use rutile_kv_raftstore::region_error::key_not_in_region;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{GetRequest, GetResponse};
 
-use super::batch_get::await_snapshot;
+use super::batch_get::{await_snapshot, span_of};
 use crate::cache_fill::MissKind;
 use crate::commands::context_of;
 use crate::error::{Error, Result};
@@ -40,7 +40,8 @@ pub fn get<'a>(scheduler: &'a Scheduler, req: &'a GetRequest) -> MaybeReady<'a, 
 /// Serves the request without waiting. See [`crate::read`] for `awaited`.
 fn read(scheduler: &Scheduler, req: &GetRequest, awaited: Option<RegionSnapshot>) -> Result<GetResponse> {
     let ctx = context_of(&req.context);
-    let options = ReadOptions::from_context(ctx, Timestamp(req.version));
+    let mut options = ReadOptions::from_context(ctx, Timestamp(req.version));
+    options.needs_commit_ts = req.need_commit_ts;
     let key = Key::from_raw(&req.key);
     let keys = std::slice::from_ref(&key);
     if ctx.report_locks && awaited.is_none() {
@@ -71,7 +72,13 @@ fn read(scheduler: &Scheduler, req: &GetRequest, awaited: Option<RegionSnapshot>
         Some((cached, loader)) => cached.load(&loader, &snapshot, keys, options.ts)?.pop().flatten(),
         None => None,
     };
-    let version = loaded.map_or_else(|| PointGetter::new(&snapshot, &options).get(&key), Ok)?;
+    let version = match loaded {
+        Some(version) => version,
+        None => {
+            scheduler.pass_decided_locks(&snapshot, span_of(keys), &mut options);
+            PointGetter::new(&snapshot, &options).get(&key)?
+        }
+    };
     snapshot.count_read(1, size(&key, version.as_ref()));
     fill_cache(scheduler, ctx, cached, MissKind::PointRead);
     Ok(response(version, req))

@@ -14,6 +14,7 @@ use super::{INLINE_SCAN_LIMIT, bytes_max};
 use crate::cache_fill::MissKind;
 use crate::commands::context_of;
 use crate::error::{Error, Result};
+use crate::lock_manager::span::bounds;
 use crate::mvcc::changes::changed_since;
 use crate::mvcc::pair::{Arena, PairKey};
 use crate::mvcc::scanner::MvccScanner;
@@ -108,6 +109,7 @@ impl<'a> ScanRead<'a> {
             None => &try_read_snapshot(scheduler, self.ctx, &self.page.options, self.scope)?,
         };
         scheduler.timestamps().check_safe_point(self.page.options.ts)?;
+        self.page.pass_decided_locks(scheduler, snapshot);
         while !self.page.is_done() {
             self.page.read_engine(snapshot)?;
             if let Some(cached) = &mut self.cached {
@@ -125,6 +127,7 @@ impl<'a> ScanRead<'a> {
             advanced => return advanced.map(|()| self),
         }
         self.scheduler.timestamps().check_safe_point(self.page.options.ts)?;
+        self.page.pass_decided_locks(self.scheduler, &snapshot);
         let mut page = self.page;
         let work = move || {
             while !page.is_done() {
@@ -261,6 +264,13 @@ impl PageScan {
             limit: req.limit as usize,
             bytes_max: bytes_max(req.max_bytes),
         }
+    }
+
+    /// Lets the scan pass the decided locks between the first and the last unread range.
+    fn pass_decided_locks(&mut self, scheduler: &Scheduler, snapshot: &RegionSnapshot) {
+        let Some((first, last)) = self.ranges.front().zip(self.ranges.back()) else { return };
+        let (lower, upper) = if self.reverse { (&last.0, &first.1) } else { (&first.0, &last.1) };
+        scheduler.pass_decided_locks(snapshot, bounds(lower, upper), &mut self.options);
     }
 
     fn has_room(&self) -> bool {
