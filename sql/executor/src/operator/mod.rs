@@ -207,7 +207,7 @@ pub struct ExecContext {
     combines_ranges: bool,
 }
 
-/// What the operators of one execution hold together, until the last of them is dropped.
+/// The resources that the operators of one execution share. They are released with the last operator.
 #[derive(Default)]
 struct Resources {
     task: OnceLock<Arc<TaskContext>>,

@@ -46,7 +46,7 @@ const PARALLEL_CHUNKS: usize = 4;
 const THREAD_KEYS_MIN: usize = 1024;
 /// Maximum number of spans that are committed at the same time.
 const PARALLEL_SPANS: usize = 4;
-/// Maximum time after a commit for which its spans give way to long statements.
+/// Maximum time after a commit during which the resolution of its locks pauses for long statements.
 const YIELD_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The first and the last prewritten key of each region, by the start key that the region had then.
@@ -301,8 +301,8 @@ impl Committer {
     }
 }
 
-/// Turns the locks of a committed transaction in a span into versions. Until `yields_until`, this gives way to
-/// long statements, which either read through the locks or resolve those that they need.
+/// Turns the locks of a committed transaction in a span into versions. Until `yields_until`, it pauses while
+/// long statements leave no CPU idle. They either read through the locks or resolve those that they need.
 async fn commit_span(
     core: &TxnCore,
     (start_ts, commit_ts): (Timestamp, Timestamp),
