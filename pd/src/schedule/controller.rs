@@ -196,11 +196,15 @@ impl OperatorController {
             influence.busy.insert(operator.region_id);
             let region = regions.by_id(operator.region_id);
             let weight = region.map_or(0, |region| region.weight());
-            for store in operator.added_stores() {
-                let store = influence.stores.entry(store).or_default();
+            for id in operator.added_stores() {
+                let store = influence.stores.entry(id).or_default();
                 store.adding += 1;
-                store.peers += 1;
-                store.weight += weight;
+                store.incoming_weight += weight;
+                // A learner that is catching up is already in the store's totals.
+                if region.is_none_or(|region| region.meta.peers.iter().all(|peer| peer.store_id() != id)) {
+                    store.peers += 1;
+                    store.weight += weight;
+                }
             }
             for store in operator.removed_stores() {
                 let store = influence.stores.entry(store).or_default();

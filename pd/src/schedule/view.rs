@@ -183,6 +183,8 @@ pub struct StoreInfluence {
     pub peers: i64,
     /// Net change in the weight of the peers.
     pub weight: i64,
+    /// Weight of the peers being added, whose data may not be on the disk yet.
+    pub incoming_weight: i64,
     /// Net change in the leader count.
     pub leaders: i64,
     /// Number of peers being added.
@@ -412,7 +414,7 @@ fn store_view(
         leaders: totals.leaders + pending.leaders,
         adding: pending.adding,
         removing: pending.removing,
-        spare_bytes: available - low_space - pending.weight.max(0),
+        spare_bytes: available - low_space - pending.incoming_weight,
         is_nearly_full: available < low_space / 2,
         is_busy: stats.is_busy,
         is_catching_up: totals.pending_voters > 0,
