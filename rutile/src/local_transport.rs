@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
+use futures::{FutureExt, StreamExt};
 use rutile_base::future::{MaybeReady, boxed};
 use rutile_client::{
     FeedResponses, LocalStore, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
 };
 use rutile_kv_engine::blocking_reads::{detect_plain, detect_polls};
+use rutile_kv_raftstore::store::together::propose_together;
 use rutile_kv_server::service::Service;
 use rutile_kv_txn::feed::event_feed;
 use rutile_kv_txn::read::peek::peek;
@@ -216,6 +217,24 @@ impl Transport for LocalTransport {
         match self.remote_store(store) {
             Ok(remote) => remote.store(store, request),
             Err(error) => Box::pin(std::future::ready(Err(error))),
+        }
+    }
+
+    async fn store_together(
+        &self,
+        store: StoreId,
+        requests: Vec<StoreRequest>,
+    ) -> Vec<Result<StoreResponse, TransportError>> {
+        if let Some(service) = self.service(store) {
+            let mut calls = join_all(requests.into_iter().map(|request| dispatch_store(service, request)));
+            return match propose_together(|| (&mut calls).now_or_never()) {
+                Some(results) => results,
+                None => calls.await,
+            };
+        }
+        match self.remote_store(store) {
+            Ok(remote) => remote.store_together(store, requests).await,
+            Err(error) => vec![Err(error); requests.len()],
         }
     }
 

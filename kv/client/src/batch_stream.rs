@@ -9,6 +9,7 @@
 //! last response.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +31,7 @@ use tonic::transport::Channel;
 use crate::error::TransportError;
 use crate::transport::{StoreRequest, StoreResponse};
 
-/// Maximum number of requests per message.
+/// Number of requests at which a message accepts no more.
 const REQUESTS_PER_MESSAGE_MAX: usize = 128;
 /// Size at which a message accepts no more requests.
 const MESSAGE_SIZE_BYTES_MAX: usize = 4 << 20;
@@ -39,6 +40,8 @@ const RETAINED_BUFFER_BYTES_MAX: usize = 16 << 20;
 /// Capacity of the request queue. Callers wait when it is full.
 const QUEUE_MAX: usize = 1024;
 
+/// Requests with their ids, which go into the same message.
+type Queued = Vec<(u64, RequestCmd)>;
 type Waiter = oneshot::Sender<Result<ResponseCmd, TransportError>>;
 
 /// The pending requests and the health of the stream.
@@ -53,20 +56,23 @@ struct StreamState {
 
 /// An open stream. In-flight requests complete even if it is dropped.
 pub(crate) struct BatchStream {
-    queue: mpsc::Sender<(u64, RequestCmd)>,
+    queue: mpsc::Sender<Queued>,
     state: Arc<Mutex<StreamState>>,
     next_id: AtomicU64,
 }
 
-/// Removes a request from the pending map when its caller finishes or is cancelled.
+/// Removes requests from the pending map when their caller finishes or is cancelled.
 struct PendingGuard<'a> {
     stream: &'a BatchStream,
-    id: u64,
+    ids: Range<u64>,
 }
 
 impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        self.stream.state.lock().by_id.remove(&self.id);
+        let mut state = self.stream.state.lock();
+        for id in self.ids.clone() {
+            state.by_id.remove(&id);
+        }
     }
 }
 
@@ -97,44 +103,69 @@ impl BatchStream {
     ///
     /// Fails if the stream is broken or closed, or the timeout expires.
     pub async fn call(&self, cmd: RequestCmd, timeout: Duration) -> Result<ResponseCmd, TransportError> {
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let (waiter, receiver) = oneshot::channel();
+        self.call_together(vec![cmd], timeout).await.pop().expect("each request has a result")
+    }
+
+    /// Like [`BatchStream::call`], for requests that share a message. Returns their results in order.
+    pub async fn call_together(
+        &self,
+        cmds: Vec<RequestCmd>,
+        timeout: Duration,
+    ) -> Vec<Result<ResponseCmd, TransportError>> {
+        let count = cmds.len();
+        let first_id = self.next_id.fetch_add(count as u64, Ordering::Relaxed);
+        let ids = first_id..first_id + count as u64;
+        let not_sent = |reason: &str| (0..count).map(|_| Err(TransportError::not_sent(reason))).collect();
+        let mut receivers = Vec::with_capacity(count);
         {
             let mut state = self.state.lock();
             if let Some(reason) = &state.broken {
-                return Err(TransportError::not_sent(reason.clone()));
+                return not_sent(reason);
             }
-            state.by_id.insert(id, waiter);
+            for id in ids.clone() {
+                let (waiter, receiver) = oneshot::channel();
+                state.by_id.insert(id, waiter);
+                receivers.push(receiver);
+            }
         }
-        let _guard = PendingGuard { stream: self, id };
-        if self.queue.send((id, cmd)).await.is_err() {
-            return Err(TransportError::not_sent("the stream to the store is closed"));
+        let _guard = PendingGuard { stream: self, ids: ids.clone() };
+        if self.queue.send(ids.zip(cmds).collect()).await.is_err() {
+            return not_sent("the stream to the store is closed");
         }
-        match tokio::time::timeout(timeout, receiver).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(TransportError::unknown("the stream to the store is closed")),
-            Err(_) => Err(TransportError::unknown(format!("no response from the store within {timeout:?}"))),
+        let deadline = tokio::time::Instant::now() + timeout;
+        let mut results = Vec::with_capacity(count);
+        for receiver in receivers {
+            results.push(match tokio::time::timeout_at(deadline, receiver).await {
+                Ok(Ok(result)) => result,
+                Ok(Err(_)) => Err(TransportError::unknown("the stream to the store is closed")),
+                Err(_) => {
+                    Err(TransportError::unknown(format!("no response from the store within {timeout:?}")))
+                }
+            });
         }
+        results
     }
 }
 
 /// The messages to the store. Each is packed from the queued requests when the connection asks for it.
 struct Outgoing {
-    requests: mpsc::Receiver<(u64, RequestCmd)>,
+    requests: mpsc::Receiver<Queued>,
     state: Arc<Mutex<StreamState>>,
 }
 
 impl Outgoing {
     /// Packs `first` and the requests that are queued behind it.
-    fn pack(&mut self, first: (u64, RequestCmd)) -> BatchCommandsRequest {
+    fn pack(&mut self, first: Queued) -> BatchCommandsRequest {
         let mut message = BatchCommandsRequest::default();
         let mut size_bytes = 0;
         let mut next = Some(first);
-        while let Some((id, cmd)) = next {
-            let request = Request { cmd: Some(cmd) };
-            size_bytes += request.encoded_len();
-            message.request_ids.push(id);
-            message.requests.push(request);
+        while let Some(queued) = next {
+            for (id, cmd) in queued {
+                let request = Request { cmd: Some(cmd) };
+                size_bytes += request.encoded_len();
+                message.request_ids.push(id);
+                message.requests.push(request);
+            }
             let full =
                 message.requests.len() >= REQUESTS_PER_MESSAGE_MAX || size_bytes >= MESSAGE_SIZE_BYTES_MAX;
             next = if full { None } else { self.requests.try_recv().ok() };
@@ -160,7 +191,7 @@ impl Drop for Outgoing {
     /// Fails the requests that never reached the connection.
     fn drop(&mut self) {
         self.requests.close();
-        while let Ok((id, _)) = self.requests.try_recv() {
+        for (id, _) in std::iter::from_fn(|| self.requests.try_recv().ok()).flatten() {
             let waiter = self.state.lock().by_id.remove(&id);
             if let Some(waiter) = waiter {
                 let _ = waiter.send(Err(TransportError::not_sent("the stream to the store is closed")));
@@ -262,6 +293,17 @@ mod tests {
         calls.extend([start(&stream), start(&stream)]);
         assert_eq!(next_ids(), Some(vec![3, 4]));
         drop(calls);
+    }
+
+    #[tokio::test]
+    async fn requests_that_belong_together_are_never_divided() {
+        let (stream, mut outgoing) = unconnected();
+        let calls: Vec<_> = (1..REQUESTS_PER_MESSAGE_MAX).map(|_| start(&stream)).collect();
+        let cmds = vec![RequestCmd::Commit(Box::default()); 3];
+        let mut together = stream.call_together(cmds, Duration::from_secs(60)).boxed();
+        assert!(tokio::task::unconstrained(&mut together).now_or_never().is_none());
+        let message = tokio::task::unconstrained(outgoing.next()).await.unwrap();
+        assert_eq!(message.requests.len(), calls.len() + 3);
     }
 
     #[tokio::test]

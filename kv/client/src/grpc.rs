@@ -513,6 +513,24 @@ impl Transport for GrpcTransport {
         }
     }
 
+    async fn store_together(
+        &self,
+        store: StoreId,
+        requests: Vec<StoreRequest>,
+    ) -> Vec<Result<StoreResponse, TransportError>> {
+        let connection = match self.connection_at(store, thread_number()).await {
+            Ok(connection) => connection,
+            Err(error) => return vec![Err(error); requests.len()],
+        };
+        let batched = |request| to_batched(request).expect("the steps of a commit have a batched form");
+        let trip = RoundTrip::begin();
+        let results =
+            connection.stream.call_together(requests.into_iter().map(batched).collect(), STORE_TIMEOUT).await;
+        trip.end();
+        let unknown = || TransportError::unknown("response of an unknown kind");
+        results.into_iter().map(|result| from_batched(result?).ok_or_else(unknown)).collect()
+    }
+
     async fn write_files(
         &self,
         store: StoreId,

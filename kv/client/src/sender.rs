@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use rutile_base::future::{MaybeReady, boxed};
 use rutile_proto::ids::{ClusterId, PeerId, RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{Context, GetLockWaitInfoRequest, WaitForEntry};
@@ -64,6 +64,17 @@ impl<T> SendOutcome<T> {
     }
 }
 
+/// The outcome of one of several concurrent requests, and its backoff afterwards.
+pub(crate) type Sent<R> = (Result<SendOutcome<<R as StoreRpc>::Response>>, Backoff);
+
+/// The requests that go to a store as one.
+struct StoreCall<'a> {
+    store: StoreId,
+    /// The region of each request, with its position among the requests for all stores.
+    regions: Vec<(usize, &'a Arc<Region>)>,
+    requests: Vec<StoreRequest>,
+}
+
 /// The action to take for a region error.
 #[derive(Debug, PartialEq)]
 enum RegionErrorAction {
@@ -94,6 +105,18 @@ fn check_region<R: StoreRpc>(mut response: R::Response) -> std::result::Result<R
     match R::take_region_error(&mut response) {
         Some(error) => Err(SendFailure::Region(error)),
         None => Ok(response),
+    }
+}
+
+/// Returns the response in the result of a call to `store`, or why there is none. Fails if it is of another kind.
+fn check_response<R: StoreRpc>(
+    store: StoreId,
+    result: std::result::Result<StoreResponse, TransportError>,
+) -> Result<std::result::Result<R::Response, SendFailure>> {
+    match result.map(R::from_response) {
+        Ok(Some(response)) => Ok(check_region::<R>(response)),
+        Ok(None) => Err(Error::Protocol(format!("store {store} returned a mismatched response"))),
+        Err(error) => Ok(Err(SendFailure::Transport(error))),
     }
 }
 
@@ -312,6 +335,88 @@ impl ClusterHandle {
         adjust: impl FnOnce(&mut Context),
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<R::Response>> {
+        let store = self.leader_store(region, backoff)?;
+        let mut context = self.leader_context(region);
+        adjust(&mut context);
+        request.set_context(context);
+        match self.call_store(region, store, ReplicaRole::Leader, request, backoff).await? {
+            Ok(response) => {
+                self.avoided.remove(store);
+                Ok(SendOutcome::Response(response))
+            }
+            Err(failure) => Box::pin(self.on_failure(region, store, failure, backoff)).await,
+        }
+    }
+
+    /// Like [`ClusterHandle::send`], for the prewrites or the commits of one transaction to several regions. If
+    /// they `are_small`, each store gets [one request](Transport::store_together). Returns the outcomes in order,
+    /// each with its own copy of `backoff`.
+    pub(crate) async fn send_all<R: StoreRpc>(
+        &self,
+        requests: Vec<(&Arc<Region>, R)>,
+        are_small: bool,
+        adjust: impl Fn(&mut Context),
+        backoff: &Backoff,
+    ) -> Vec<Sent<R>> {
+        let mut outcomes = Vec::with_capacity(requests.len());
+        let mut calls: Vec<StoreCall<'_>> = Vec::new();
+        for (position, (region, mut request)) in requests.into_iter().enumerate() {
+            let store = match self.leader_store(region, backoff) {
+                Ok(store) => store,
+                Err(error) => {
+                    outcomes.push((position, (Err(error), backoff.clone())));
+                    continue;
+                }
+            };
+            let mut context = self.leader_context(region);
+            adjust(&mut context);
+            request.set_context(context);
+            let shared = calls.iter().position(|call| are_small && call.store == store);
+            let at = shared.unwrap_or_else(|| {
+                calls.push(StoreCall { store, regions: Vec::new(), requests: Vec::new() });
+                calls.len() - 1
+            });
+            calls[at].regions.push((position, region));
+            calls[at].requests.push(request.into_request());
+        }
+        let calls = calls.into_iter().map(|call| self.send_to_store::<R>(call, backoff.clone()));
+        outcomes.extend(join_all(calls).await.into_iter().flatten());
+        outcomes.sort_unstable_by_key(|(position, _)| *position);
+        outcomes.into_iter().map(|(_, sent)| sent).collect()
+    }
+
+    /// Makes one call of [`ClusterHandle::send_all`]. The regions that fail back off concurrently.
+    async fn send_to_store<R: StoreRpc>(
+        &self,
+        call: StoreCall<'_>,
+        mut backoff: Backoff,
+    ) -> Vec<(usize, Sent<R>)> {
+        let StoreCall { store, regions, requests } = call;
+        // A store that hangs loses all of its leaders, so it is enough to watch one.
+        let call = self.transport.store_together(store, requests).map(Ok).boxed();
+        let results =
+            self.unless_replaced(regions[0].1, store, ReplicaRole::Leader, &mut backoff, call).await;
+        let results = results.unwrap_or_else(|error| vec![Err(error); regions.len()]);
+        assert_eq!(results.len(), regions.len(), "each request has a result");
+        let conclude = |((position, region), result): ((usize, _), std::result::Result<_, _>)| {
+            let mut backoff = backoff.clone();
+            async move {
+                let outcome = match check_response::<R>(store, result) {
+                    Ok(Ok(response)) => {
+                        self.avoided.remove(store);
+                        Ok(SendOutcome::Response(response))
+                    }
+                    Ok(Err(failure)) => Box::pin(self.on_failure(region, store, failure, &mut backoff)).await,
+                    Err(error) => Err(error),
+                };
+                (position, (outcome, backoff))
+            }
+        };
+        join_all(regions.into_iter().zip(results).map(conclude)).await
+    }
+
+    /// Returns the store to which a request for a region's leader goes.
+    fn leader_store(&self, region: &Arc<Region>, backoff: &Backoff) -> Result<StoreId> {
         // A store that is cut off takes seconds to fail again, while another replica names the leader at
         // once.
         if let Some(store) = region.leader_store().filter(|store| self.avoided.contains(*store))
@@ -319,27 +424,24 @@ impl ClusterHandle {
         {
             region.switch_from_store(store);
         }
-        let Some(store) = region.leader_store() else {
+        region.leader_store().ok_or_else(|| {
             self.regions.invalidate(region);
-            return Err(Error::Protocol(format!("region {} has a peer without a store", region.id())));
-        };
-        let mut context = self.leader_context(region);
-        adjust(&mut context);
-        request.set_context(context);
-        let failure = match self.call_store(region, store, ReplicaRole::Leader, request, backoff).await? {
-            Ok(response) => {
-                self.avoided.remove(store);
-                return Ok(SendOutcome::Response(response));
-            }
-            Err(failure) => failure,
-        };
-        Box::pin(async {
-            match failure {
-                SendFailure::Region(error) => self.on_region_error(region, *error, backoff).await,
-                SendFailure::Transport(error) => self.on_transport_error(region, store, error, backoff).await,
-            }
+            Error::Protocol(format!("region {} has a peer without a store", region.id()))
         })
-        .await?;
+    }
+
+    /// Updates the cache and backs off after a request to a leader has failed.
+    async fn on_failure<T>(
+        &self,
+        region: &Arc<Region>,
+        store: StoreId,
+        failure: SendFailure,
+        backoff: &mut Backoff,
+    ) -> Result<SendOutcome<T>> {
+        match failure {
+            SendFailure::Region(error) => self.on_region_error(region, *error, backoff).await?,
+            SendFailure::Transport(error) => self.on_transport_error(region, store, error, backoff).await?,
+        }
         Ok(SendOutcome::Relocate)
     }
 
@@ -378,11 +480,7 @@ impl ClusterHandle {
             return Ok(result.map_err(SendFailure::Transport).and_then(check_region::<R>));
         }
         let call = self.transport.store(store, request.into_request());
-        match self.unless_replaced(region, store, role, backoff, call).await.map(R::from_response) {
-            Ok(Some(response)) => Ok(check_region::<R>(response)),
-            Ok(None) => Err(Error::Protocol(format!("store {store} returned a mismatched response"))),
-            Err(error) => Ok(Err(SendFailure::Transport(error))),
-        }
+        check_response::<R>(store, self.unless_replaced(region, store, role, backoff, call).await)
     }
 
     /// Awaits `call` to `store`. If it is slow and the store has been replaced, it fails as if its response

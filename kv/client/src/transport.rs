@@ -263,6 +263,16 @@ pub trait Transport: Send + Sync + 'static {
     /// Fails if the store is unreachable or the response is lost.
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError>;
 
+    /// Sends the prewrites, or the commits, of one transaction to a store as one request, and returns their results
+    /// in order. That is only cheaper than sending each by itself: any subset of them may be executed, in any order.
+    async fn store_together(
+        &self,
+        store: StoreId,
+        requests: Vec<StoreRequest>,
+    ) -> Vec<Result<StoreResponse, TransportError>> {
+        futures::future::join_all(requests.into_iter().map(|request| self.store(store, request))).await
+    }
+
     /// Makes a store write one region's committed pairs, sorted by key, into SST files.
     ///
     /// # Errors

@@ -56,6 +56,8 @@ pub enum StoreMsg {
         predecessors: Vec<FailureFlag>,
         callback: WriteCallback,
     },
+    /// Proposals that are to share a round.
+    Together(Vec<StoreMsg>),
     /// Confirm leadership for a read.
     ReadIndex {
         region_id: RegionId,

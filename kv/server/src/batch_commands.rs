@@ -5,21 +5,25 @@
 //! replication, locks or an election) continues in its own task and does not delay the others. If a request
 //! is large, or is about to read from the disk (`blocking_reads`), it keeps the thread, and a new task takes
 //! over the stream.
+//!
+//! Successive small prewrites, or commits, of one transaction in one message are served as one request: their
+//! entries are proposed in one round, and their responses share a message. Each still succeeds or fails by itself.
 
 use std::future::poll_fn;
-use std::iter::Zip;
+use std::iter::{Peekable, Zip};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::vec::IntoIter;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, JoinAll, join_all};
 use futures::{FutureExt, Stream};
 use parking_lot::Mutex;
 use prost::Message as _;
 use rutile_base::cpu;
 use rutile_kv_engine::blocking_reads::{self, BlockHook};
+use rutile_kv_raftstore::store::together::propose_together;
 use rutile_kv_txn::scheduler::blocking::{account, long_group};
 use rutile_proto::tikvpb::batch_commands_request::Request;
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
@@ -33,14 +37,17 @@ use super::client_service::ClientService;
 use super::cluster_id::check_cluster;
 use super::service::Service;
 
-/// Maximum number of responses per message.
+/// Maximum number of requests that are served as one.
+const TOGETHER_MAX: usize = 64;
+/// Maximum number of responses per message. Those of requests that were served as one count once.
 const RESPONSES_PER_MESSAGE_MAX: usize = 128;
 /// Maximum number of in-flight requests per stream. Reading pauses at this limit.
 const IN_PROGRESS_MAX: usize = 4096;
 /// Larger requests take so much CPU time that they count as blocking.
 const SMALL_REQUEST_BYTES_MAX: usize = 16 << 10;
 
-type CompletedRequest = Result<(u64, Response), Status>;
+/// The responses to the requests that were served as one, with their IDs.
+type CompletedRequest = Result<Vec<(u64, Response)>, Status>;
 
 /// Serves the requests of one stream until it ends. With `is_client`, they cannot reach reserved keys.
 pub fn serve(
@@ -49,7 +56,7 @@ pub fn serve(
     requests: Streaming<BatchCommandsRequest>,
 ) -> impl Stream<Item = Result<BatchCommandsResponse, Status>> + Send {
     let (responses, mut finished) = mpsc::channel(1024);
-    let received = Vec::new().into_iter().zip(Vec::new());
+    let received = Vec::new().into_iter().zip(Vec::new()).peekable();
     let in_progress = Arc::new(Semaphore::new(IN_PROGRESS_MAX));
     Box::new(Reader { service, is_client, requests, received, responses, in_progress }).spawn();
     async_stream::stream! {
@@ -59,9 +66,11 @@ pub fn serve(
             let mut failure = None;
             for result in batch.drain(..) {
                 match result {
-                    Ok((id, response)) => {
-                        message.request_ids.push(id);
-                        message.responses.push(response);
+                    Ok(completed) => {
+                        for (id, response) in completed {
+                            message.request_ids.push(id);
+                            message.responses.push(response);
+                        }
                     }
                     Err(status) => failure = Some(status),
                 }
@@ -77,13 +86,30 @@ pub fn serve(
     }
 }
 
+/// A step in the commit of the transaction with this start timestamp.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CommitStep {
+    Prewrite(u64),
+    Commit(u64),
+}
+
+impl CommitStep {
+    fn of(request: &Request) -> Option<CommitStep> {
+        match request.cmd.as_ref()? {
+            RequestCmd::Prewrite(prewrite) => Some(CommitStep::Prewrite(prewrite.start_version)),
+            RequestCmd::Commit(commit) => Some(CommitStep::Commit(commit.start_version)),
+            _ => None,
+        }
+    }
+}
+
 /// The receiving side of a stream.
 struct Reader {
     service: Service,
     is_client: bool,
     requests: Streaming<BatchCommandsRequest>,
     /// The remaining requests of the last message, with their IDs.
-    received: Zip<IntoIter<u64>, IntoIter<Request>>,
+    received: Peekable<Zip<IntoIter<u64>, IntoIter<Request>>>,
     responses: mpsc::Sender<CompletedRequest>,
     in_progress: Arc<Semaphore>,
 }
@@ -94,14 +120,27 @@ impl Reader {
         tokio::spawn(self.run());
     }
 
-    async fn next_request(&mut self) -> Option<(u64, Request)> {
-        loop {
+    /// Returns the next requests that are served as one, and whether they are large.
+    async fn next_requests(&mut self) -> Option<(Vec<(u64, Request)>, bool)> {
+        let is_large = |request: &Request| request.encoded_len() > SMALL_REQUEST_BYTES_MAX;
+        let first = loop {
             if let Some(request) = self.received.next() {
-                return Some(request);
+                break request;
             }
             let message = self.requests.message().await.ok()??;
-            self.received = message.request_ids.into_iter().zip(message.requests);
+            self.received = message.request_ids.into_iter().zip(message.requests).peekable();
+        };
+        if is_large(&first.1) {
+            return Some((vec![first], true));
         }
+        let step = CommitStep::of(&first.1);
+        let belongs =
+            |(_, next): &(u64, Request)| step.is_some() && CommitStep::of(next) == step && !is_large(next);
+        let others = std::iter::from_fn(|| self.received.next_if(belongs));
+        let all: Vec<_> = std::iter::once(first).chain(others).take(TOGETHER_MAX).collect();
+        let total_bytes = || all.iter().map(|(_, request)| request.encoded_len()).sum::<usize>();
+        let are_large = all.len() > 1 && total_bytes() > SMALL_REQUEST_BYTES_MAX;
+        Some((all, are_large))
     }
 
     /// Serves requests until the stream ends, or until one of them blocks and another task has taken over.
@@ -114,11 +153,15 @@ impl Reader {
             let idle = Arc::clone(&idle);
             move || idle.lock().take().into_iter().for_each(Reader::spawn)
         });
-        while let Some((id, request)) = self.next_request().await {
-            let Ok(permit) = Arc::clone(&in_progress).acquire_owned().await else { return };
-            let is_large = request.encoded_len() > SMALL_REQUEST_BYTES_MAX;
-            let mut work = match start(&self.service, self.is_client, request.cmd) {
-                Ok(work) => work,
+        while let Some((requests, is_large)) = self.next_requests().await {
+            let Ok(permit) = Arc::clone(&in_progress).acquire_many_owned(requests.len() as u32).await else {
+                return;
+            };
+            let started = requests
+                .into_iter()
+                .map(|(id, request)| start(&self.service, self.is_client, id, request.cmd));
+            let mut work = match started.collect::<Result<Vec<_>, Status>>() {
+                Ok(work) => join_all(work),
                 Err(status) => {
                     let _ = responses.send(Err(status)).await;
                     return;
@@ -126,22 +169,22 @@ impl Reader {
             };
             *idle.lock() = Some(self);
             let response = blocking_reads::detect(&hand_over, || {
-                let mut poll = || (&mut work).now_or_never();
+                let mut poll = || propose_together(|| (&mut work).now_or_never());
                 if is_large { blocking_reads::block(poll) } else { poll() }
             });
             let reader = idle.lock().take();
             match response {
-                Some(cmd) => {
-                    if responses.send(Ok((id, Response { cmd }))).await.is_err() {
+                Some(completed) => {
+                    if responses.send(Ok(completed)).await.is_err() {
                         return;
                     }
                 }
                 None => {
                     let responses = responses.clone();
                     tokio::spawn(async move {
-                        let cmd = finish(work, is_large).await;
+                        let completed = finish(work, is_large).await;
                         drop(permit);
-                        let _ = responses.send(Ok((id, Response { cmd }))).await;
+                        let _ = responses.send(Ok(completed)).await;
                     });
                 }
             }
@@ -152,7 +195,7 @@ impl Reader {
 }
 
 /// Completes a request that had to wait, without blocking the other tasks of its worker thread.
-async fn finish(mut work: ResponseFuture, is_large: bool) -> Option<ResponseCmd> {
+async fn finish(mut work: JoinAll<ResponseFuture>, is_large: bool) -> Vec<(u64, Response)> {
     poll_fn(|cx| {
         let mut poll = || work.poll_unpin(cx);
         blocking_reads::detect_plain(|| if is_large { blocking_reads::block(poll) } else { poll() })
@@ -162,23 +205,24 @@ async fn finish(mut work: ResponseFuture, is_large: bool) -> Option<ResponseCmd>
 
 /// The work of a request. It reports its CPU time to the scheduler, which never delays it.
 struct ResponseFuture {
+    id: u64,
     work: BoxFuture<'static, Option<ResponseCmd>>,
     /// The group of a request that is long work.
     group: Option<Arc<cpu::Group>>,
 }
 
 impl Future for ResponseFuture {
-    type Output = Option<ResponseCmd>;
+    type Output = (u64, Response);
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let (result, used) = cpu::measure(|| self.work.poll_unpin(cx));
         account(self.group.as_ref(), used);
-        result
+        result.map(|cmd| (self.id, Response { cmd }))
     }
 }
 
 macro_rules! dispatch {
-    ($service:expr, $is_client:expr, $cmd:expr, $group:ident, { $($arm:ident => $method:ident,)* }) => {
+    ($service:expr, $is_client:expr, $id:expr, $cmd:expr, $group:ident, { $($arm:ident => $method:ident,)* }) => {
         match $cmd {
             $(Some(RequestCmd::$arm(request)) => {
                 check_cluster($service, request.context.as_ref())?;
@@ -189,7 +233,7 @@ macro_rules! dispatch {
                         let response = ClientService(&service).$method(*request).await;
                         Some(ResponseCmd::$arm(Box::new(response)))
                     });
-                    return Ok(ResponseFuture { work, group: $group });
+                    return Ok(ResponseFuture { id: $id, work, group: $group });
                 }
                 Box::pin(async move { Some(ResponseCmd::$arm(Box::new(service.$method(*request).await))) })
             })*
@@ -209,9 +253,14 @@ macro_rules! dispatch {
     };
 }
 
-fn start(service: &Service, is_client: bool, cmd: Option<RequestCmd>) -> Result<ResponseFuture, Status> {
+fn start(
+    service: &Service,
+    is_client: bool,
+    id: u64,
+    cmd: Option<RequestCmd>,
+) -> Result<ResponseFuture, Status> {
     let mut group = None;
-    let work: BoxFuture<'static, Option<ResponseCmd>> = dispatch!(service, is_client, cmd, group, {
+    let work: BoxFuture<'static, Option<ResponseCmd>> = dispatch!(service, is_client, id, cmd, group, {
         Get => kv_get,
         Scan => kv_scan,
         Prewrite => kv_prewrite,
@@ -243,5 +292,5 @@ fn start(service: &Service, is_client: bool, cmd: Option<RequestCmd>) -> Result<
         RawCoprocessor => raw_coprocessor,
         GetHealthFeedback => get_health_feedback,
     });
-    Ok(ResponseFuture { work, group })
+    Ok(ResponseFuture { id, work, group })
 }

@@ -110,6 +110,31 @@ async fn unary_calls() {
 }
 
 #[tokio::test]
+async fn prewrites_of_one_transaction_are_answered_together_and_fail_separately() {
+    let (channel, _) = serve().await;
+    let mut store = TikvClient::new(channel);
+    let prewrite = |start_version: u64, key: &'static str| PrewriteRequest {
+        mutations: vec![Mutation { key: b(key), value: b("v"), ..Default::default() }],
+        primary_lock: b(key),
+        start_version,
+        lock_ttl: 60_000,
+        ..Default::default()
+    };
+    assert!(store.kv_prewrite(prewrite(10, "b")).await.unwrap().into_inner().errors.is_empty());
+    let request = |key| BatchRequest { cmd: Some(RequestCmd::Prewrite(Box::new(prewrite(20, key)))) };
+    let requests = ["a", "b", "c"].map(request).to_vec();
+    let message = BatchCommandsRequest { requests, request_ids: vec![1, 2, 3], ..Default::default() };
+    let mut responses = store.batch_commands(futures::stream::iter([message])).await.unwrap().into_inner();
+    let message = responses.message().await.unwrap().unwrap();
+    assert_eq!(message.request_ids, [1, 2, 3]);
+    let error_counts = message.responses.into_iter().map(|response| match response.cmd {
+        Some(ResponseCmd::Prewrite(response)) => response.errors.len(),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(Vec::from_iter(error_counts), [0, 1, 0]);
+}
+
+#[tokio::test]
 async fn batch_responses_are_sent_as_requests_complete() {
     let (channel, _) = serve().await;
     let mut store = TikvClient::new(channel);

@@ -68,15 +68,16 @@ async fn commit_is_cancelled_between_prewrite_requests() {
     let playground = playground(|_| ()).await;
     let client = playground.client();
     let keys: Vec<Bytes> = (0..300).map(|i| key("cancel", i)).collect();
-    for k in [&keys[100], &keys[200]] {
+    // The regions need two rounds of requests.
+    for k in keys.iter().step_by(25).skip(1) {
         client.split_region(k).await.unwrap();
     }
     write(&client, optimistic(), &keys, "old").await.unwrap();
-    for (options, requests) in [(optimistic(), 2), (pessimistic(), 0), (pessimistic(), 2)] {
+    for (options, rounds) in [(optimistic(), 1), (pessimistic(), 0), (pessimistic(), 1)] {
         let txn = client.begin(options).await.unwrap();
         txn.locker().lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
         keys.iter().for_each(|k| txn.put(k.clone(), "new").unwrap());
-        let result = txn.commit_with_gate(Some(Arc::new(CancelAfter(AtomicUsize::new(requests))))).await;
+        let result = txn.commit_with_gate(Some(Arc::new(CancelAfter(AtomicUsize::new(rounds))))).await;
         assert!(matches!(result, Err(Error::Cancelled)), "{result:?}");
         let values =
             client.snapshot(client.timestamp().await.unwrap()).batch_get(keys.clone()).await.unwrap();

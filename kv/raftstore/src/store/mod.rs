@@ -5,6 +5,7 @@ mod health;
 pub(crate) mod load;
 mod progress;
 mod proposed_write;
+pub mod together;
 pub mod traffic;
 
 use std::sync::Arc;
@@ -644,12 +645,8 @@ impl RaftKv for RaftStore {
         });
         let callback = Callback::Write(ProposedWrite::wrap(&self.ctx.registry, handle, term, callback));
         let region_id = ctx.region_id();
-        let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose {
-            region_id,
-            term,
-            data: entry,
-            callback,
-        });
+        let propose = StoreMsg::Propose { region_id, term, data: entry, callback };
+        together::send(self.ctx.store_sender(region_id), propose);
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
 

@@ -328,6 +328,7 @@ impl StoreLoop {
             // Raft messages are classified after they are decoded.
             StoreMsg::LogWritten
             | StoreMsg::ProposeAfter { .. }
+            | StoreMsg::Together(_)
             | StoreMsg::Raft(..)
             | StoreMsg::ReadIndex { .. }
             | StoreMsg::AwaitApplied { .. } => true,
@@ -355,6 +356,7 @@ impl StoreLoop {
                 }
                 callback(Err(region_error::stale_command()));
             }
+            StoreMsg::Together(proposals) => return proposals.into_iter().all(|msg| self.handle(msg)),
             StoreMsg::ReadIndex { region_id, callback } => match self.peers.get(region_id) {
                 Some(peer) => {
                     peer.read_index(callback);

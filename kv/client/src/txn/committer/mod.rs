@@ -371,7 +371,8 @@ impl Committer {
             }
             if let [(region, items)] = &batches[..] {
                 total.one_pc_region = try_one_pc.then(|| Arc::clone(region));
-                match self.prewrite_batch(region, items, try_one_pc, floor, backoff).await? {
+                self.before_prewrite(items, try_one_pc);
+                match self.prewrite_batch(region, items, try_one_pc, floor, None, backoff).await? {
                     Some(part) => total.merge(&part),
                     None => pending.clone_from(items),
                 }
@@ -407,18 +408,29 @@ impl Committer {
         let mut to_retry = Vec::new();
         let mut failure: Option<Error> = None;
         let mut maybe_executed = backoff.maybe_executed();
+        let is_small = !self.is_large() && self.fits_one_phase();
         let round_len = if self.protocol.is_async() { ASYNC_COMMIT_KEYS_MAX } else { PARALLEL_BATCHES };
         for round in batches.chunks(round_len) {
-            let calls = round.iter().map(|(region, items)| {
-                let mut backoff = backoff.clone();
-                async move {
-                    let result = if self.may_cancel_prewrite() && self.is_cancelled() {
-                        Err(Error::Cancelled)
-                    } else {
-                        self.prewrite_batch(region, items, false, floor, &mut backoff).await
-                    };
-                    (result, items, backoff)
-                }
+            if self.may_cancel_prewrite() && self.is_cancelled() {
+                failure = Some(Error::Cancelled);
+                break;
+            }
+            let mut requests = Vec::with_capacity(round.len());
+            for (region, items) in round {
+                self.before_prewrite(items, false);
+                requests.push((region, self.prewrite_request(items, false, floor)));
+            }
+            let is_retry = backoff.maybe_executed();
+            let adjust = |context: &mut Context| self.adjust_prewrite(context, is_retry);
+            let sent = self.core.cluster.send_all(requests, is_small, adjust, backoff).await;
+            let calls = round.iter().zip(sent).map(|((region, items), (outcome, mut backoff))| async move {
+                let result = match outcome {
+                    Ok(first) => {
+                        self.prewrite_batch(region, items, false, floor, Some(first), &mut backoff).await
+                    }
+                    Err(error) => Err(error),
+                };
+                (result, items, backoff)
             });
             for (result, items, batch_backoff) in futures::future::join_all(calls).await {
                 maybe_executed |= batch_backoff.maybe_executed();
@@ -496,16 +508,8 @@ impl Committer {
         batches
     }
 
-    /// Prewrites one batch. Returns `None` after a region error, because the mutations may now span several
-    /// regions.
-    async fn prewrite_batch(
-        &self,
-        region: &Arc<Region>,
-        items: &[usize],
-        one_pc: bool,
-        mut floor: u64,
-        backoff: &mut Backoff,
-    ) -> Result<Option<PrewriteResult>> {
+    /// Records that some mutations are about to be prewritten.
+    fn before_prewrite(&self, items: &[usize], one_pc: bool) {
         assert!(
             !one_pc || (items.len() == self.items.len() && !self.is_large() && self.reads.is_none()),
             "a one-phase commit carries the whole transaction"
@@ -516,21 +520,39 @@ impl Committer {
         if one_pc || self.protocol.is_async() {
             self.progress.lock().on_committing_request();
         }
+    }
+
+    fn adjust_prewrite(&self, context: &mut Context, is_retry: bool) {
+        context.is_retry_request = is_retry;
+        context.disk_full_opt = self.disk_full_opt as i32;
+    }
+
+    /// Prewrites one batch, whose `first` attempt may already have been made. Returns `None` after a region error,
+    /// because the mutations may now span several regions.
+    async fn prewrite_batch(
+        &self,
+        region: &Arc<Region>,
+        items: &[usize],
+        one_pc: bool,
+        mut floor: u64,
+        mut first: Option<SendOutcome<PrewriteResponse>>,
+        backoff: &mut Backoff,
+    ) -> Result<Option<PrewriteResult>> {
         let mut is_retry = false;
         let mut lock_backoff = Backoff::new(self.lock_wait_ms);
         let start = Instant::now();
         let deadline = start + Duration::from_millis(self.lock_wait_ms);
         loop {
-            let retry = is_retry || backoff.maybe_executed();
-            let adjust = |context: &mut Context| {
-                context.is_retry_request = retry;
-                context.disk_full_opt = self.disk_full_opt as i32;
+            let outcome = match first.take() {
+                Some(outcome) => outcome,
+                None => {
+                    let retry = is_retry || backoff.maybe_executed();
+                    let adjust = |context: &mut Context| self.adjust_prewrite(context, retry);
+                    let request = self.prewrite_request(items, one_pc, floor);
+                    self.core.cluster.send(region, request, adjust, backoff).await?
+                }
             };
-            let request = self.prewrite_request(items, one_pc, floor);
-            let response = match self.core.cluster.send(region, request, adjust, backoff).await? {
-                SendOutcome::Response(reply) => reply,
-                SendOutcome::Relocate => return Ok(None),
-            };
+            let SendOutcome::Response(response) = outcome else { return Ok(None) };
             if response.errors.is_empty() {
                 if let Some(spans) = &self.spans {
                     spans.add(region, items.iter().map(|i| &self.items[*i].key));
@@ -948,13 +970,7 @@ impl Committer {
             while !rest.is_empty() {
                 let (round, later) = rest.split_at(commit_round_len(rest));
                 rest = later;
-                let calls = round.iter().map(|(region, items)| {
-                    let mut backoff = backoff.clone();
-                    async move {
-                        (self.commit_batch(region, items, commit_ts, &mut backoff).await, items, backoff)
-                    }
-                });
-                for (sent, items, batch_backoff) in futures::future::join_all(calls).await {
+                for (items, sent, batch_backoff) in self.commit_batches(round, commit_ts, &backoff).await {
                     match sent? {
                         SendOutcome::Relocate => {
                             pending.extend_from_slice(items);
@@ -969,24 +985,36 @@ impl Committer {
         Ok(())
     }
 
-    async fn commit_batch(
+    /// Commits batches concurrently, and returns the mutations, the outcome and the backoff of each.
+    async fn commit_batches<'a>(
         &self,
-        region: &Arc<Region>,
-        items: &[usize],
+        batches: &'a [Batch],
         commit_ts: Timestamp,
-        backoff: &mut Backoff,
-    ) -> Result<SendOutcome<Option<KeyError>>> {
+        backoff: &Backoff,
+    ) -> Vec<(&'a [usize], Result<SendOutcome<Option<KeyError>>>, Backoff)> {
+        // Where a lock is gone, a commit request fails unless it finds a commit record. A shared lock may leave no
+        // record, so its batch is resolved instead.
+        let (shared, exclusive): (Vec<&Batch>, Vec<&Batch>) =
+            batches.iter().partition(|(_, items)| items.iter().any(|i| self.items[*i].is_shared()));
+        let commit = |(region, items): &&'a Batch| (region, self.commit_request(self.keys(items), commit_ts));
+        let resolve = |(region, items): &&'a Batch| {
+            (region, resolve_request(self.start_ts.0, commit_ts.0, self.keys(items)))
+        };
         let cluster = &self.core.cluster;
-        let keys = self.keys(items);
-        if items.iter().any(|i| self.items[*i].is_shared()) {
-            // Where a lock is gone, a commit request fails unless it finds a commit record. A shared lock may
-            // leave no record, so this batch is resolved instead.
-            let request = resolve_request(self.start_ts.0, commit_ts.0, keys);
-            Ok(cluster.send(region, request, |_| (), backoff).await?.map(|response| response.error))
-        } else {
-            let request = self.commit_request(keys, commit_ts);
-            Ok(cluster.send(region, request, |_| (), backoff).await?.map(|response| response.error))
+        let is_small = self.items.len() <= ASYNC_COMMIT_KEYS_MAX && !self.is_large();
+        let (committed, resolved) = futures::future::join(
+            cluster.send_all(exclusive.iter().map(commit).collect(), is_small, |_| (), backoff),
+            cluster.send_all(shared.iter().map(resolve).collect(), false, |_| (), backoff),
+        )
+        .await;
+        let mut outcomes = Vec::with_capacity(batches.len());
+        for ((_, items), (sent, backoff)) in exclusive.into_iter().zip(committed) {
+            outcomes.push((&items[..], sent.map(|sent| sent.map(|response| response.error)), backoff));
         }
+        for ((_, items), (sent, backoff)) in shared.into_iter().zip(resolved) {
+            outcomes.push((&items[..], sent.map(|sent| sent.map(|response| response.error)), backoff));
+        }
+        outcomes
     }
 
     fn commit_request(&self, keys: Vec<Bytes>, commit_ts: Timestamp) -> CommitRequest {
