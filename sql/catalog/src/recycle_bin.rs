@@ -23,7 +23,7 @@ const RETRIES_MAX: u32 = 10;
 const MEASURE_TIME_MAX: Duration = Duration::from_secs(10);
 /// The assumed size of a region that lies within a table, and the most that any region is assumed to hold.
 const REGION_BYTES: u64 = 64 << 20;
-const REGION_BYTES_MAX: u64 = 256 << 20;
+const REGION_BYTES_MAX: u64 = 1 << 30;
 /// Space is scarce on a store that has less than this fraction of its capacity left.
 const SCARCE_DIVISOR: u64 = 10;
 /// A store whose last heartbeat is this much older than another store's does not count.

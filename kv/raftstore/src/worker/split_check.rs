@@ -3,7 +3,8 @@
 //! The bytes written since the last check are an upper bound on a region's growth. Only when that bound
 //! exceeds the maximum is the region scanned to measure it and find split keys. The bound counts a
 //! transactional write two or three times, so a region that turns out to be close to the maximum is split at
-//! once instead of being scanned again and again.
+//! once instead of being scanned again and again. PD places regions by the bound, so a region is also measured
+//! when a large bound has doubled.
 //!
 //! The scan of a large region reads only samples. After each sample it skips a part that takes several times
 //! as much space in the files, and assumes the same compression there. An error only affects the sizes of the
@@ -34,6 +35,8 @@ use crate::{RegionSnapshot, metrics};
 const THROTTLE_BYTES: u64 = 256 << 10;
 /// Larger scans run at background priority, so that they yield to client requests.
 const FOREGROUND_SCAN_BYTES_MAX: u64 = 16 << 20;
+/// Size up to which a bound is not checked merely because it has doubled.
+const UNMEASURED_BYTES_MAX: u64 = 256 << 20;
 /// The ratio of the split size to the size of a sample.
 const SAMPLE_DIVISOR: u64 = 256;
 
@@ -111,9 +114,9 @@ fn snapshot_if_oversized(
     let grown = handle.approximate_size.fetch_add(written, Ordering::Relaxed) + written;
     let bound = grown.max(ctx.engine.approximate_size_bytes(&start, &end));
     handle.approximate_size.store(bound, Ordering::Relaxed);
-    let max = ctx.config.region_size_max.bytes();
+    let limit = ctx.config.region_size_max.bytes().min(UNMEASURED_BYTES_MAX.max(2 * last_measured));
     // Do not rescan a region that was not split until it could have grown by an eighth.
-    if !delegate.is_leader || bound <= max || bound < last_measured + max.max(last_measured) / 8 {
+    if !delegate.is_leader || bound <= limit || bound < last_measured + limit.max(last_measured) / 8 {
         return None;
     }
     Some(RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(&delegate.region), delegate.term))

@@ -11,9 +11,9 @@ use crate::job_context::progress::ProgressTracker;
 use rutile_error::Result;
 
 /// Number of regions in the first range. Most tables have fewer.
-const INITIAL_REGIONS: usize = 16;
+const INITIAL_REGIONS: usize = 6;
 /// Maximum number of regions whose rows are scanned and sorted at once.
-const REGIONS_MAX: usize = 64;
+const REGIONS_MAX: usize = 32;
 /// Target duration of a timed range, which bounds the work lost in a failover.
 const TARGET_DURATION: Duration = Duration::from_secs(20);
 

@@ -118,14 +118,14 @@ async fn check_resumes_from_checkpoint(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_rate_limit_can_change_while_running() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
-    check_resumes_from_checkpoint("ALTER TABLE t ADD INDEX k (k)", 5000, 30_000).await
+    check_resumes_from_checkpoint("ALTER TABLE t ADD INDEX k (k)", 5000, 15_000).await
 }
 
 /// A unique index backfill reads all rows at one timestamp, which the GC safe point has reached by the time
 /// of the failover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_older_than_gc_life_time_does_not_restart() -> Result<()> {
-    check_resumes_from_checkpoint("ALTER TABLE t ADD UNIQUE k (k)", 5000, 30_000).await
+    check_resumes_from_checkpoint("ALTER TABLE t ADD UNIQUE k (k)", 5000, 15_000).await
 }
 
 /// The only store is down for longer than requests are retried. A job waits for it, and a table that was
