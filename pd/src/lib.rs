@@ -22,4 +22,6 @@ pub mod tso;
 
 pub use config::Config;
 pub use error::{Error, Result};
-pub use server::{JoinOptions, NodeStatus, PdService, Server, check_key_file, encrypt_directory, recover};
+pub use server::{
+    DatabaseHome, JoinOptions, NodeStatus, PdService, Server, check_key_file, encrypt_directory, recover,
+};

@@ -1,12 +1,14 @@
-//! Cluster page: machines and their processes, running operators, and regions.
+//! Cluster page: machines and their processes, the homes of the databases, running operators, and regions.
 
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
+use rutile_catalog::Catalog;
 use rutile_error::{Error, Result};
 use rutile_proto::codec;
 use rutile_proto::ids::RegionId;
 use rutile_schema::model::InfoSchema;
+use rutile_schema::model::replica::is_system_database;
 
 use super::{PageQuery, PageRequest, table};
 use crate::servers::Servers;
@@ -14,6 +16,8 @@ use crate::survey::{Store, Topology};
 use crate::{keys, units};
 
 const REGIONS_PER_PAGE: i32 = 100;
+/// Maximum number of databases whose homes are shown.
+const HOMES_MAX: usize = 200;
 
 /// Renders the cluster page.
 ///
@@ -58,12 +62,39 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
                 section.card { h2 { (machine) } @for process in processes { .process { (process) } } }
             }
         }
+        (homes(&request.console.instance.catalog, &schema))
         h2 { "Running operators" }
         (table("Operators", &["Operator"], &html! { @for operator in &topology.operators { tr { td { (operator) } } } }, "No operators are running."))
         h2 { "Regions" }
         (table("Regions", &["Region", "Start key", "Replicas"], &rows, "None yet."))
         @if let Some(next) = next { p { a href=(next.link("/cluster")) { "More regions" } } }
     })
+}
+
+/// Renders the homes of the first databases, unless this server is not part of a node.
+fn homes(catalog: &Catalog, schema: &InfoSchema) -> Markup {
+    let names =
+        schema.databases().map(|database| &database.info.name).filter(|name| !is_system_database(name));
+    let homes: Vec<_> =
+        names.take(HOMES_MAX).filter_map(|name| Some((name, catalog.home_of(name)?))).collect();
+    let rows = html! {
+        @for (name, home) in &homes {
+            tr {
+                td { (name) }
+                td { (home.sql_address) " " span.chip { "store " (home.store) } }
+                td { (home.reason.name()) @if home.is_spread { " " span.chip { "spread over several nodes" } } }
+            }
+        }
+    };
+    html! {
+        @if !homes.is_empty() {
+            h2 { "Homes of the databases" }
+            (table("Homes", &["Database", "Home node", "Reason"], &rows, ""))
+        }
+        @if homes.len() == HOMES_MAX {
+            p.quiet { code { "information_schema.RUTILE_DATABASE_HOMES" } " lists all databases." }
+        }
+    }
 }
 
 fn machines<'a>(topology: &'a Topology, servers: &'a Servers) -> BTreeMap<&'a str, Vec<Markup>> {

@@ -1,20 +1,31 @@
 //! The balance-leader scheduler: evens out leader counts across stores with leader transfers, and moves
 //! leaders off stores whose disk is slow or full. No data is moved.
 
+use std::collections::BTreeSet;
+
+use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::PeerRole;
 
+use super::locality::homes::Homes;
 use super::proposal::Proposal;
 use super::view::{ClusterView, StoreHealth, StoreView};
 use crate::cluster::region_tree::RegionInfo;
 
 /// Proposes at most `count` leader transfers. `seed` selects the region at which the scan starts.
 #[must_use]
-pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal> {
+pub fn schedule(view: &ClusterView<'_>, homes: &Homes, seed: u64, count: usize) -> Vec<Proposal> {
     let mut stores: Vec<StoreView> =
         view.stores.values().filter(|store| store.health == StoreHealth::Up).cloned().collect();
     let total: i64 = stores.iter().map(|store| store.leaders).sum();
     let mut proposals = Vec::new();
-    for region in view.regions_from(seed).filter(|region| view.is_idle(region)) {
+    let is_held =
+        |region: &RegionInfo| homes.target_of(region).is_some_and(|target| target.holds_leader(region));
+    let regions: Vec<_> = view.regions_from(seed).map(|region| (region, is_held(region))).collect();
+    // A store whose leaders are all held cannot give any away, however many it has.
+    let unheld = regions.iter().filter(|(_, is_held)| !is_held);
+    let sources: BTreeSet<StoreId> =
+        unheld.filter_map(|(region, _)| Some(region.leader?.store_id())).collect();
+    for (region, is_held) in regions.into_iter().filter(|(region, _)| view.is_idle(region)) {
         if proposals.len() >= count {
             break;
         }
@@ -25,8 +36,8 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
         };
         let leaders = stores[source].leaders;
         let is_busy = stores[source].is_busy;
-        let has_most = || stores.iter().all(|store| store.leaders <= leaders);
-        let must_stay = view.leader_preferences.is_pinned(region) || view.is_placed_by_load(region);
+        let has_most = || stores.iter().all(|store| store.leaders <= leaders || !sources.contains(&store.id));
+        let must_stay = is_held || view.is_placed_by_load(region);
         if !is_busy && (must_stay || !has_most()) {
             continue;
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use rutile_proto::ids::StoreId;
 
+use super::locality::homes::Homes;
 use super::placement::isolation;
 use super::proposal::{Goal, OperatorKind, Proposal};
 use super::view::{ClusterView, StoreHealth, StoreView};
@@ -13,7 +14,7 @@ use crate::cluster::region_tree::{RegionInfo, WEIGHT_BYTES_MIN};
 
 /// Proposes at most `count` peer moves. `seed` selects the region at which the scan starts.
 #[must_use]
-pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal> {
+pub fn schedule(view: &ClusterView<'_>, homes: &Homes, seed: u64, count: usize) -> Vec<Proposal> {
     let mut stores: Vec<StoreView> =
         view.stores.values().filter(|store| store.health == StoreHealth::Up).cloned().collect();
     let total: i64 = stores.iter().map(|store| store.weight).sum();
@@ -34,7 +35,8 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
             if !view.is_healthy(region) || proposals.iter().any(|p| p.region_id == region.meta.id()) {
                 continue;
             }
-            let Some((source, target)) = best_move(view, &stores, region, total, include_leaders) else {
+            let Some((source, target)) = best_move(view, homes, &stores, region, total, include_leaders)
+            else {
                 continue;
             };
             stores[source].remove_peer(region);
@@ -59,6 +61,7 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
 /// is tried first, but it may be the only store of its zone.
 fn best_move(
     view: &ClusterView<'_>,
+    homes: &Homes,
     stores: &[StoreView],
     region: &RegionInfo,
     total: i64,
@@ -70,10 +73,11 @@ fn best_move(
     let labels = &view.location_labels;
     let has_peer = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
     let is_leader = |id: StoreId| region.leader.is_some_and(|leader| leader.store_id() == id);
+    let wanted = homes.target_of(region);
     let mut sources: Vec<usize> = (0..stores.len())
         .filter(|at| has_peer(stores[*at].id) && (include_leaders || !is_leader(stores[*at].id)))
         .filter(|at| stores[*at].removing < view.config.store_limit)
-        .filter(|at| !view.leader_preferences.holds_replica(region, &stores[*at]))
+        .filter(|at| !wanted.is_some_and(|wanted| wanted.holds_replica(region, &stores[*at])))
         .collect();
     sources.sort_by_key(|at| Reverse((stores[*at].is_nearly_full, stores[*at].weight, stores[*at].id)));
     sources.into_iter().find_map(|source| {

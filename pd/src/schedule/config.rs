@@ -13,9 +13,9 @@ pub const SCHEDULERS: [&str; 6] =
 pub const BALANCE_LEADER: &str = "balance-leader";
 /// Balances the size of the stores' data.
 pub const BALANCE_REGION: &str = "balance-region";
-/// Splits and spreads hot regions.
+/// The splits and moves of the locality scheduler that even out the load.
 pub const HOT_REGION: &str = "balance-hot-region";
-/// Gathers the leaders on the preferred node.
+/// The moves of the locality scheduler to the homes of placement groups, and to the preferred node.
 pub const LEADER_AFFINITY: &str = "leader-affinity";
 /// Merges small adjacent regions.
 pub const MERGE: &str = "merge-checker";

@@ -6,19 +6,25 @@ use std::collections::BTreeSet;
 use rutile_proto::ids::StoreId;
 use rutile_proto::key::keyspace_bounds;
 
+use super::locality::homes::{Homes, Replicas};
 use super::proposal::{Goal, OperatorKind, Proposal};
 use super::view::ClusterView;
 use crate::cluster::region_tree::RegionInfo;
 
 /// Time without load after which a region may be merged, unless `split-merge-interval` is shorter.
 const COLD_MS: u64 = 120_000;
-/// Size up to which the pieces of a split by load are merged. It is the default maximum size of a region,
-/// because the reported size of a much written region is far above its real one.
+/// Size up to which the pieces of a split by load are merged. The reported size of a small but much written
+/// region can be that large.
 const REJOINED_BYTES_MAX: u64 = 256 << 20;
 
 /// Proposes the next step toward merging a region, if it is eligible.
 #[must_use]
-pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) -> Option<Proposal> {
+pub fn check(
+    view: &ClusterView<'_>,
+    homes: &Homes,
+    region: &RegionInfo,
+    keyspace_ids: &[u32],
+) -> Option<Proposal> {
     let is_piece = view.regions.is_load_bound(&region.meta.start_key)
         || view.regions.is_load_bound(&region.meta.end_key);
     if !is_piece && !is_small(view, region) {
@@ -31,9 +37,9 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
     let before = view.regions.before_key(&region.meta.start_key);
     let allowed =
         |bound: &[u8]| !keyspace_ids.iter().any(|id| keyspace_bounds(*id).iter().any(|b| b == bound));
-    let next = after.filter(|next| may_merge(view, region, next) && allowed(&next.meta.start_key));
+    let next = after.filter(|next| may_merge(view, homes, region, next) && allowed(&next.meta.start_key));
     let previous =
-        before.filter(|previous| may_merge(view, previous, region) && allowed(&region.meta.start_key));
+        before.filter(|previous| may_merge(view, homes, previous, region) && allowed(&region.meta.start_key));
     let target = match (previous, next) {
         (Some(a), Some(b)) if b.approximate_size_bytes < a.approximate_size_bytes => b,
         (Some(neighbor), _) | (None, Some(neighbor)) => neighbor,
@@ -51,6 +57,9 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
     let target_stores = stores(target);
     let goal = if source_stores == target_stores {
         Goal::MergeInto { target: target.meta.id() }
+    } else if homes.target_of(region).is_some_and(|wanted| matches!(wanted.replicas, Replicas::On(_))) {
+        // Its group would fetch it back.
+        return None;
     } else {
         Goal::Place { voters: target_stores, leader: None }
     };
@@ -63,7 +72,7 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
 }
 
 /// Returns whether the boundary between two adjacent regions is no longer needed.
-fn may_merge(view: &ClusterView<'_>, left: &RegionInfo, right: &RegionInfo) -> bool {
+fn may_merge(view: &ClusterView<'_>, homes: &Homes, left: &RegionInfo, right: &RegionInfo) -> bool {
     let now_ms = view.now_ms;
     let cold_ms = view.config.split_merge_interval.as_ms().min(COLD_MS);
     let has_passed = |since_ms: u64, duration_ms: u64| now_ms.saturating_sub(since_ms) >= duration_ms;
@@ -71,9 +80,13 @@ fn may_merge(view: &ClusterView<'_>, left: &RegionInfo, right: &RegionInfo) -> b
         let may_be_hot = view.hot_load > 0 && view.is_newly_split(region);
         !may_be_hot && region.heat.current(now_ms).is_none() && has_passed(region.heat.reported_ms, cold_ms)
     };
-    // Pieces whose leaders are pinned spread no load.
+    // Pieces whose leaders are held on one store spread no load.
+    let holder = |region: &RegionInfo| {
+        homes.target_of(region).filter(|target| target.holds_leader(region)).map(|target| target.group)
+    };
     let is_needless = |region: &RegionInfo| {
-        let is_gathered = view.leader_preferences.is_pinned(region) && !view.is_newly_split(region);
+        let is_gathered =
+            holder(left).is_some() && holder(left) == holder(right) && !view.is_newly_split(region);
         (is_cold(region) || is_gathered) && has_passed(region.split_ms, cold_ms)
     };
     let both = [left, right];
@@ -81,7 +94,9 @@ fn may_merge(view: &ClusterView<'_>, left: &RegionInfo, right: &RegionInfo) -> b
     let are_pieces = view.regions.is_load_bound(&right.meta.start_key)
         && left.approximate_size_bytes.saturating_add(right.approximate_size_bytes) <= REJOINED_BYTES_MAX
         && both.into_iter().all(is_needless);
-    (are_small || are_pieces) && both.into_iter().all(|region| view.is_healthy(region))
+    (are_small || are_pieces)
+        && both.into_iter().all(|region| view.is_healthy(region))
+        && homes.separating_keys(&left.meta.start_key, &right.meta.end_key).is_empty()
 }
 
 fn is_small(view: &ClusterView<'_>, region: &RegionInfo) -> bool {

@@ -4,19 +4,19 @@
 //! A scheduler reads a `ClusterView` and returns `Proposal`s. The `builder` module turns a goal into operator
 //! steps, and the `OperatorController` advances the operators on region heartbeats.
 
-pub mod affinity;
 pub mod balance_leader;
 pub mod balance_region;
 pub mod builder;
 pub mod config;
 pub mod controller;
-pub mod hot_region;
+pub mod demand;
 pub mod keyspace_split;
-mod load_split;
+pub mod locality;
 pub mod merge_checker;
 pub mod operator;
 pub mod patrol;
 pub mod placement;
+pub mod preferred_node;
 pub mod proposal;
 pub mod replica_checker;
 pub mod scatter;

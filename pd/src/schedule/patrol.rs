@@ -2,48 +2,43 @@
 
 use std::collections::BTreeSet;
 
-use super::config::{self, ScheduleConfig};
+use super::config;
 use super::controller::OperatorController;
+use super::locality::Locality;
+use super::locality::homes::Homes;
 use super::proposal::{Goal, OperatorKind, Proposal};
 use super::view::ClusterView;
-use super::{affinity, balance_leader, balance_region, hot_region, merge_checker, replica_checker};
+use super::{balance_leader, balance_region, merge_checker, replica_checker};
 
 /// Maximum number of balance-region proposals per round.
 const BALANCE_MAX: usize = 32;
-/// Multiple of `leader-schedule-limit` that applies to gathering leaders. Unlike balancing, statements wait
-/// for it.
-const GATHER_FACTOR: usize = 16;
 
 /// Collects the proposals of all checkers and schedulers, at most one per region. `seed` selects the region
 /// at which the scans start.
 #[must_use]
 pub fn propose(
     cluster: &mut ClusterView<'_>,
+    locality: &mut Locality,
     controller: &OperatorController,
     keyspace_ids: &[u32],
     seed: u64,
 ) -> Vec<Proposal> {
     let config = cluster.config;
-    let can_schedule =
-        |kind: OperatorKind, name: &str| config.is_enabled(name) && controller.is_below_limit(kind, config);
-    let mut proposals = check_regions(cluster, config, &can_schedule, keyspace_ids, seed);
-    if config.is_enabled(config::LEADER_AFFINITY) {
-        let limit = config.leader_schedule_limit.saturating_mul(GATHER_FACTOR);
-        let count = limit.saturating_sub(controller.count(OperatorKind::Leader));
-        proposals.extend(affinity::gather_leaders(cluster, seed, count));
+    let awaits_groups = locality.awaits_groups(cluster.now_ms);
+    let can_schedule = |kind: OperatorKind, name: &str| {
+        let is_repair = kind == OperatorKind::Replica;
+        config.is_enabled(name) && controller.is_below_limit(kind, config) && (is_repair || !awaits_groups)
+    };
+    let mut proposals = check_regions(cluster, locality.homes(), &can_schedule, keyspace_ids, seed);
+    if !awaits_groups {
+        proposals.extend(locality.schedule(cluster, controller, seed));
     }
-    if can_schedule(OperatorKind::Region, config::LEADER_AFFINITY) {
-        proposals.extend(affinity::gather_replicas(cluster, seed));
-    }
+    let homes = locality.homes();
     if can_schedule(OperatorKind::Region, config::BALANCE_REGION) {
-        proposals.extend(balance_region::schedule(cluster, seed, BALANCE_MAX));
+        proposals.extend(balance_region::schedule(cluster, homes, seed, BALANCE_MAX));
     }
     if can_schedule(OperatorKind::Leader, config::BALANCE_LEADER) {
-        proposals.extend(balance_leader::schedule(cluster, seed, config.leader_schedule_limit));
-    }
-    if can_schedule(OperatorKind::Hot, config::HOT_REGION) {
-        let count = config.hot_region_schedule_limit - controller.count(OperatorKind::Hot);
-        proposals.extend(hot_region::schedule(cluster, count));
+        proposals.extend(balance_leader::schedule(cluster, homes, seed, config.leader_schedule_limit));
     }
     proposals.retain(|proposal| !makes_broken_peer_lead(cluster, proposal));
     let mut regions = BTreeSet::new();
@@ -58,11 +53,12 @@ fn makes_broken_peer_lead(cluster: &ClusterView<'_>, proposal: &Proposal) -> boo
 
 fn check_regions(
     cluster: &mut ClusterView<'_>,
-    config: &ScheduleConfig,
+    homes: &Homes,
     can_schedule: &impl Fn(OperatorKind, &str) -> bool,
     keyspace_ids: &[u32],
     seed: u64,
 ) -> Vec<Proposal> {
+    let config = cluster.config;
     let mut proposals: Vec<Proposal> = Vec::new();
     let replicas = can_schedule(OperatorKind::Replica, config::REPLICA);
     let merges = can_schedule(OperatorKind::Merge, config::MERGE);
@@ -76,7 +72,7 @@ fn check_regions(
             replicas_left -= usize::from(proposal.is_some());
         }
         if proposal.is_none() && merges && merges_left > 0 {
-            proposal = merge_checker::check(cluster, &region, keyspace_ids);
+            proposal = merge_checker::check(cluster, homes, &region, keyspace_ids);
             merges_left -= usize::from(proposal.is_some());
         }
         if let Some(proposal) = proposal {

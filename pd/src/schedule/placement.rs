@@ -2,7 +2,7 @@
 //! one with the least data.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_proto::ids::StoreId;
 
@@ -28,6 +28,36 @@ pub fn isolation<'a>(
         .filter(|other| other.id != store.id)
         .map(|other| distance(labels, &store.labels, &other.labels))
         .sum()
+}
+
+/// Returns the sum of the isolation scores of some stores among each other.
+#[must_use]
+pub fn total_isolation(view: &ClusterView<'_>, stores: &BTreeSet<StoreId>) -> u64 {
+    let stores = || stores.iter().filter_map(|id| view.stores.get(id));
+    stores().map(|store| isolation(&view.location_labels, store, stores())).sum()
+}
+
+/// Returns `stores` with `added` among them. It replaces the one with the most data for which the result
+/// `is_allowed`, and no closer together.
+#[must_use]
+pub fn with_store(
+    view: &ClusterView<'_>,
+    stores: &BTreeSet<StoreId>,
+    added: StoreId,
+    is_allowed: impl Fn(&BTreeSet<StoreId>) -> bool,
+) -> Option<BTreeSet<StoreId>> {
+    if stores.contains(&added) {
+        return Some(stores.clone());
+    }
+    let mut sources: Vec<&StoreView> = stores.iter().filter_map(|id| view.stores.get(id)).collect();
+    sources.sort_by_key(|source| Reverse((source.weight, source.id)));
+    let replace =
+        |source: &StoreView| stores.iter().copied().filter(|id| *id != source.id).chain([added]).collect();
+    let isolation_min = total_isolation(view, stores);
+    sources
+        .into_iter()
+        .map(replace)
+        .find(|new| is_allowed(new) && total_isolation(view, new) >= isolation_min)
 }
 
 /// Returns the best store for a new replica next to those on `staying`, and its isolation score. Among the

@@ -85,6 +85,8 @@ pub struct StoreView {
     pub adding: usize,
     /// Number of peers being removed.
     pub removing: usize,
+    /// Size of the disk, if the store has reported it.
+    pub capacity_bytes: Option<u64>,
     /// Free space in bytes above the low-space threshold, less that of the peers being added. May be
     /// negative.
     pub spare_bytes: i64,
@@ -193,34 +195,6 @@ pub struct StoreInfluence {
     pub removing: usize,
 }
 
-/// The requests of the [preferred node](super::affinity) to the schedulers.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct LeaderPreferences {
-    /// The store on which the leaders are gathered, if they are.
-    pub store: Option<StoreId>,
-    /// The preferred node is ready to receive leaders.
-    pub is_ready: bool,
-    /// Whether the regions that have no replica on it should get one.
-    pub moves_replicas: bool,
-}
-
-impl LeaderPreferences {
-    /// Returns whether the balancers must not move a region's leader.
-    #[must_use]
-    pub fn is_pinned(&self, region: &RegionInfo) -> bool {
-        self.store.is_some_and(|store| region.meta.peers.iter().any(|peer| peer.store_id() == store))
-    }
-
-    /// Returns whether the balancers must not move a region's replica off `store`. Load alone holds only the
-    /// regions that are in use, and only while the disk has room, so that added nodes still take over data.
-    #[must_use]
-    pub fn holds_replica(&self, region: &RegionInfo, store: &StoreView) -> bool {
-        let is_used = region.flow.read_bytes_per_s > 0 || region.flow.written_bytes_per_s > 0;
-        self.store == Some(store.id)
-            && if self.moves_replicas { !store.is_nearly_full } else { is_used && store.spare_bytes >= 0 }
-    }
-}
-
 /// All inputs of a scheduling decision.
 pub struct ClusterView<'a> {
     /// All regions.
@@ -239,8 +213,6 @@ pub struct ClusterView<'a> {
     pub now_ms: u64,
     /// Regions with a running operator, which schedulers skip.
     pub busy: &'a HashSet<RegionId>,
-    /// Whether the leaders belong on a particular node.
-    pub leader_preferences: LeaderPreferences,
 }
 
 impl<'a> ClusterView<'a> {
@@ -271,7 +243,6 @@ impl<'a> ClusterView<'a> {
             pending_placements: &influence.placements,
             now_ms,
             busy: &influence.busy,
-            leader_preferences: LeaderPreferences::default(),
         }
     }
 
@@ -325,14 +296,17 @@ impl<'a> ClusterView<'a> {
             })
     }
 
-    /// Returns whether a region is left to the hot-region scheduler. That holds from half the load at which
-    /// it starts to move regions, so that the other balancers do not undo its work when the load varies.
+    /// Returns whether hot regions are placed by their load. That holds from half the load at which they start to
+    /// move, so that the other balancers do not undo those moves when the load varies.
+    #[must_use]
+    pub fn is_loaded(&self) -> bool {
+        self.hot_load >= self.config.hot_load_min / 2 && self.config.is_enabled(HOT_REGION)
+    }
+
+    /// Returns whether a region is hot, and [placed by its load](ClusterView::is_loaded).
     #[must_use]
     pub fn is_placed_by_load(&self, region: &RegionInfo) -> bool {
-        region.heat.current(self.now_ms).is_some()
-            && self.hot_load >= self.config.hot_load_min / 2
-            && self.config.is_enabled(HOT_REGION)
-            && self.leader_preferences.store.is_none()
+        region.heat.current(self.now_ms).is_some() && self.is_loaded()
     }
 
     /// Returns whether a region was split so recently that its load, or that of the other pieces, may be
@@ -414,6 +388,7 @@ fn store_view(
         leaders: totals.leaders + pending.leaders,
         adding: pending.adding,
         removing: pending.removing,
+        capacity_bytes: (stats.capacity > 0).then_some(stats.capacity),
         spare_bytes: available - low_space - pending.incoming_weight,
         is_nearly_full: available < low_space / 2,
         is_busy: stats.is_busy,

@@ -21,7 +21,7 @@ use crate::cluster::ClusterState;
 use crate::cluster::region_tree::RegionInfo;
 use crate::cluster::stores::StoreInfo;
 use crate::schedule::config::ScheduleConfig;
-use crate::schedule::hot_region;
+use crate::schedule::locality::load;
 use crate::schedule::view::StoreHealth;
 
 type Service = State<Arc<PdService>>;
@@ -196,7 +196,7 @@ async fn hot_read(State(service): Service) -> Result<Json<Value>, NotLeader> {
 fn hot_regions_json(service: &PdService, rate: fn(&RegionLoad) -> u64) -> Result<Json<Value>, NotLeader> {
     let leader_state = service.leader_state()?;
     let regions: Vec<Value> = leader_state.with_view(service.clock.now_ms(), |cluster, _| {
-        let mut hot = hot_region::hot_regions(cluster);
+        let mut hot = load::hot_regions(cluster);
         hot.retain(|(_, load)| rate(load) > 0);
         hot.sort_by_key(|(_, load)| std::cmp::Reverse(rate(load)));
         hot.into_iter().map(|(info, _)| region_json(info)).collect()

@@ -22,7 +22,6 @@ use crate::id_alloc::IdAllocator;
 use crate::lease::Leases;
 use crate::metrics::Metrics;
 use crate::replicated::{Leadership, ReplicatedStore};
-use crate::schedule::affinity::Affinity;
 use crate::tso::Tso;
 
 /// The state of the PD leader for one term.
@@ -149,7 +148,6 @@ impl LeaderRole {
             supervisor::spawn("pd-flush", cluster.clone().run_flush()),
             supervisor::spawn("pd-leases", leases.clone().run()),
         ];
-        let affinity = Affinity::new(self.clock.now_ms());
         let leader_state = LeaderState {
             ids: IdAllocator::open(store.clone()),
             safe_points: SafePoints::new(store.clone()),
@@ -157,7 +155,7 @@ impl LeaderRole {
             scheduling: Coordinator::open(
                 &self.store,
                 scheduling::initial_config(&self.roster.config),
-                affinity,
+                self.clock.now_ms(),
             ),
             cluster,
             leases,

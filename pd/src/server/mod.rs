@@ -10,6 +10,7 @@ mod forward;
 mod grpc;
 mod header;
 mod health;
+mod homes;
 mod http;
 mod http_admin;
 mod http_nodes;
@@ -59,6 +60,7 @@ use crate::replicated::{GroupOptions, Inbox, ReplicatedStore};
 use crate::tso::Tso;
 
 pub use self::encryption::{check_key_file, encrypt_directory};
+pub use self::homes::DatabaseHome;
 pub use self::http::render_metrics;
 pub use self::join::JoinOptions;
 use self::listener::Listener;

@@ -12,7 +12,7 @@ use super::nodes::{self, Admission, HEARTBEAT_PATH, Heartbeat, NodeStatus, versi
 use super::preference;
 use super::roster::Roster;
 use crate::error::{Error, Result};
-use crate::schedule::affinity::{LEASE_MS, Preference};
+use crate::schedule::preferred_node::{LEASE_MS, Preference};
 
 /// Time after which a heartbeat is sent to another member instead.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);

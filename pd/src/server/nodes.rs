@@ -17,9 +17,10 @@ use super::{preference, release};
 use crate::error::{Error, Result};
 use crate::nodes::{NodeRecord, NodeState, Step, next_step, step_towards};
 use crate::replicated::command::SystemBatch;
-use crate::schedule::affinity::NodeReport;
 use crate::schedule::config::ScheduleConfig;
+use crate::schedule::locality::DatabaseUsage;
 use crate::schedule::placement;
+use crate::schedule::preferred_node::NodeReport;
 use crate::schedule::view::{StoreHealth, location_labels};
 
 /// The member list that a node sends in its introduction.
@@ -49,6 +50,9 @@ pub struct NodeStatus {
     pub sql_address: String,
     /// The state and the load of the SQL server.
     pub report: NodeReport,
+    /// The use of its busiest databases.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<DatabaseUsage>,
 }
 
 /// The body of a heartbeat.
@@ -290,14 +294,16 @@ pub(super) async fn handle_heartbeat(
             Admission::Refused(removed_message(id))
         });
     };
-    let NodeStatus { store_id, sql_address, report } = status;
+    let NodeStatus { store_id, sql_address, report, databases } = status;
     let store_id = store_id.if_set().map_or(known.store_id, StoreId::get);
     let node = NodeRecord { address, version, store_id, sql_address, ..known.clone() };
     if node != known {
         leader_state.put_node(&node).await?;
     }
     if let Some(store) = StoreId(store_id).if_set() {
-        leader_state.scheduling.affinity.lock().record(store, report, leader_state.clock.now_ms());
+        let now_ms = leader_state.clock.now_ms();
+        leader_state.scheduling.preferred_node.lock().record(store, report, now_ms);
+        leader_state.scheduling.usage_reports.lock().insert(store, (databases, now_ms));
     }
     let acknowledged_index = roster.store.acknowledged_index(id);
     let preference_version = preference::stored(&roster.store).version;

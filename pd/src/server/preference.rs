@@ -1,4 +1,4 @@
-//! The replicated record of the [preferred node](crate::schedule::affinity): the leader updates it, and every
+//! The replicated record of the [preferred node](crate::schedule::preferred_node): the leader updates it, and every
 //! node reads its own copy.
 //!
 //! A node relies on its copy only within a lease from its last heartbeat, and only if the copy is as new as
@@ -13,9 +13,8 @@ use crate::error::{Error, Result};
 use crate::nodes::NodeRecord;
 use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
-use crate::schedule::affinity::{Candidate, PdRole, Preference};
 use crate::schedule::config::LEADER_AFFINITY;
-use crate::schedule::view::LeaderPreferences;
+use crate::schedule::preferred_node::{Candidate, LeaderPreferences, NodeAvailability, PdRole, Preference};
 
 /// Key of the record, stored as JSON.
 const PREFERENCE_KEY: &[u8] = b"preferred-node";
@@ -36,7 +35,13 @@ pub(super) fn leader_preferences(
         return LeaderPreferences::default();
     }
     let preference = stored(&roster.store);
-    leader_state.scheduling.affinity.lock().leader_preferences(preference, now_ms)
+    leader_state.scheduling.preferred_node.lock().leader_preferences(preference, now_ms)
+}
+
+/// Returns the nodes that can serve clients.
+pub(super) fn availability(roster: &Roster, leader_state: &LeaderState, now_ms: u64) -> NodeAvailability {
+    let candidates = candidates(roster, leader_state, now_ms);
+    leader_state.scheduling.preferred_node.lock().availability(&candidates, now_ms)
 }
 
 /// Chooses the preferred node again, and stores the record if the choice has changed.
@@ -47,7 +52,7 @@ pub(super) async fn update(roster: &Roster, leader_state: &LeaderState) -> Resul
     let now_ms = leader_state.clock.now_ms();
     let candidates = candidates(roster, leader_state, now_ms);
     let config = leader_state.scheduling.config();
-    let next = leader_state.scheduling.affinity.lock().decide(current, &candidates, &config, now_ms);
+    let next = leader_state.scheduling.preferred_node.lock().decide(current, &candidates, &config, now_ms);
     if next != current {
         let json = serde_json::to_vec(&next).map_err(|error| Error::Invalid(error.to_string()))?;
         leader_state.store.write_system(SystemBatch::default().put(PREFERENCE_KEY, json)).await?;

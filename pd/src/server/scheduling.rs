@@ -19,7 +19,7 @@ use tonic::Status;
 
 use super::leader::LeaderState;
 use super::roster::Roster;
-use super::{PdService, header, preference};
+use super::{PdService, header, homes, preference};
 use crate::cluster::ClusterState;
 use crate::cluster::region_tree::RegionInfo;
 use crate::config::Config;
@@ -28,13 +28,14 @@ use crate::id_alloc::IdAllocator;
 use crate::metrics::Metrics;
 use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
-use crate::schedule::affinity::Affinity;
 use crate::schedule::config::ScheduleConfig;
 use crate::schedule::controller::OperatorController;
+use crate::schedule::locality::{DatabaseUsage, Locality};
 use crate::schedule::operator::{Operator, OperatorStep};
+use crate::schedule::preferred_node::PreferredNode;
 use crate::schedule::proposal::{Goal, OperatorKind, Proposal};
 use crate::schedule::scatter::{self, ScatterGroup};
-use crate::schedule::view::{ClusterView, LeaderPreferences, REGIONS_PER_ROUND, StoreHealth};
+use crate::schedule::view::{ClusterView, REGIONS_PER_ROUND, StoreHealth};
 use crate::schedule::{builder, patrol};
 
 /// Key of the scheduling configuration, stored as JSON.
@@ -58,7 +59,13 @@ pub struct Coordinator {
     /// The operator controller.
     pub controller: Mutex<OperatorController>,
     /// The nodes' reports, from which the preferred node is chosen.
-    pub affinity: Mutex<Affinity>,
+    pub preferred_node: Mutex<PreferredNode>,
+    /// The homes of the placement groups. It is locked before the cluster's view.
+    pub locality: Mutex<Locality>,
+    /// The nodes' reports since the last round, with their times. A heartbeat must not wait for a round.
+    pub usage_reports: Mutex<HashMap<StoreId, (Vec<DatabaseUsage>, u64)>>,
+    /// The schema version from which `locality` has its groups.
+    pub schema_version: Mutex<Option<i64>>,
     streams: Mutex<HashMap<StoreId, mpsc::Sender<RegionHeartbeatResponse>>>,
     groups: Mutex<HashMap<String, ScatterGroup>>,
     wake: Notify,
@@ -67,14 +74,17 @@ pub struct Coordinator {
 
 impl Coordinator {
     /// Loads the stored configuration, or uses `initial` if there is none.
-    pub fn open(store: &ReplicatedStore, initial: ScheduleConfig, affinity: Affinity) -> Self {
+    pub fn open(store: &ReplicatedStore, initial: ScheduleConfig, now_ms: u64) -> Self {
         let stored = store
             .system_get(CONFIG_KEY)
             .and_then(|json| serde_json::from_slice(&json).and_then(ScheduleConfig::from_json).ok());
         Coordinator {
             config: RwLock::new(Arc::new(stored.unwrap_or(initial))),
             controller: Mutex::default(),
-            affinity: Mutex::new(affinity),
+            preferred_node: Mutex::new(PreferredNode::new(now_ms)),
+            locality: Mutex::new(homes::load(store, now_ms)),
+            usage_reports: Mutex::default(),
+            schema_version: Mutex::default(),
             streams: Mutex::default(),
             groups: Mutex::default(),
             wake: Notify::new(),
@@ -139,11 +149,17 @@ impl LeaderState {
     }
 
     /// Runs the schedulers and returns their proposals.
-    fn propose(&self, preferences: LeaderPreferences, now_ms: u64) -> Vec<Proposal> {
+    fn propose(&self, roster: &Roster, now_ms: u64) -> Vec<Proposal> {
         let seed = self.scheduling.seed.fetch_add(REGIONS_PER_ROUND as u64, Ordering::Relaxed);
+        let preferences = preference::leader_preferences(roster, self, now_ms);
+        let nodes = preference::availability(roster, self, now_ms);
+        let mut locality = self.scheduling.locality.lock();
+        for (store, (databases, at_ms)) in self.scheduling.usage_reports.lock().drain() {
+            locality.record(store, databases, at_ms);
+        }
         self.with_view(now_ms, |cluster, _| {
-            cluster.leader_preferences = preferences;
-            patrol::propose(cluster, &self.scheduling.controller.lock(), &KEYSPACE_IDS, seed)
+            locality.update(cluster, &nodes, preferences);
+            patrol::propose(cluster, &mut locality, &self.scheduling.controller.lock(), &KEYSPACE_IDS, seed)
         })
     }
 
@@ -306,8 +322,7 @@ async fn schedule_once(roster: &Roster, metrics: &Metrics, leader_state: &Leader
     let begin = std::time::Instant::now();
     let has_one_store =
         leader_state.cluster.view().stores.iter().filter(|store| !store.is_tombstone()).count() < 2;
-    let preferences = preference::leader_preferences(roster, leader_state, now_ms);
-    let mut proposals = leader_state.propose(preferences, now_ms);
+    let mut proposals = leader_state.propose(roster, now_ms);
     proposals.retain(|proposal| !has_one_store || proposal.kind == OperatorKind::Merge);
     for proposal in proposals {
         if let Err(error) = leader_state.start_proposal(&proposal, proposal.reason, now_ms).await {
@@ -315,6 +330,9 @@ async fn schedule_once(roster: &Roster, metrics: &Metrics, leader_state: &Leader
         }
     }
     metrics.schedule_seconds.observe(begin.elapsed().as_secs_f64());
+    if let Err(error) = homes::save(roster, leader_state).await {
+        tracing::warn!(%error, "failed to store the homes of the databases");
+    }
     if let Err(error) = leader_state.bury_empty_stores(now_ms).await {
         tracing::warn!(%error, "failed to mark an empty store as a tombstone");
     }

@@ -36,7 +36,7 @@ use crate::config::Config;
 use crate::error::Result as PdResult;
 use crate::metrics::Metrics;
 use crate::replicated::ReplicatedStore;
-use crate::schedule::affinity::Preference;
+use crate::schedule::preferred_node::Preference;
 use crate::schedule::view::StoreHealth;
 use crate::tso::Tso;
 

@@ -29,12 +29,13 @@ use rutile_pd::cluster::heat::RegionHeat;
 use rutile_pd::cluster::region_tree::{RegionInfo, RegionTree};
 use rutile_pd::cluster::stores::Stores;
 use rutile_pd::schedule::config::ScheduleConfig;
+use rutile_pd::schedule::locality::homes::Homes;
+use rutile_pd::schedule::locality::{gather, load};
+use rutile_pd::schedule::preferred_node::LeaderPreferences;
 use rutile_pd::schedule::proposal::Proposal;
 use rutile_pd::schedule::scatter::{self, ScatterGroup};
-use rutile_pd::schedule::view::{ClusterView, Influence, LeaderPreferences};
-use rutile_pd::schedule::{
-    affinity, balance_leader, balance_region, hot_region, merge_checker, replica_checker,
-};
+use rutile_pd::schedule::view::{ClusterView, Influence};
+use rutile_pd::schedule::{balance_leader, balance_region, merge_checker, replica_checker};
 use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
 use rutile_proto::pdpb::{BrokenPeer, PeerStats, RegionLoad, SplitCandidate, StoreStats};
@@ -188,20 +189,23 @@ impl Case {
     }
 
     fn propose(&self, scheduler: &str) -> Vec<Proposal> {
-        let mut view = ClusterView::new(&self.regions, &self.stores, &self.config, &self.influence, NOW_MS);
-        view.leader_preferences = self.preferences;
+        let view = ClusterView::new(&self.regions, &self.stores, &self.config, &self.influence, NOW_MS);
+        let homes = Homes { preferred: self.preferences, ..Homes::default() };
+        let by_load = || load::schedule(&view, &homes, &Default::default(), |_| None, 8).proposals;
         let regions = || self.regions.iter();
         match scheduler {
             "replica_checker" => regions().filter_map(|r| replica_checker::check(&view, r)).collect(),
-            "merge_checker" => regions().filter_map(|r| merge_checker::check(&view, r, &[0])).collect(),
-            "balance_region" => balance_region::schedule(&view, 0, 8),
-            "balance_leader" => balance_leader::schedule(&view, 0, 8),
-            "hot_region" => hot_region::schedule(&view, 8),
+            "merge_checker" => {
+                regions().filter_map(|r| merge_checker::check(&view, &homes, r, &[0])).collect()
+            }
+            "balance_region" => balance_region::schedule(&view, &homes, 0, 8),
+            "balance_leader" => balance_leader::schedule(&view, &homes, 0, 8),
+            "hot_region" => by_load(),
             "affinity" => {
-                let mut proposals = affinity::gather_leaders(&view, 0, 8);
-                proposals.extend(affinity::gather_replicas(&view, 0));
-                proposals.extend(balance_leader::schedule(&view, 0, 8));
-                proposals.extend(hot_region::schedule(&view, 8));
+                let mut proposals =
+                    gather::schedule(&view, &homes, 0, gather::Limits { transfers: 8, moves: 8 });
+                proposals.extend(balance_leader::schedule(&view, &homes, 0, 8));
+                proposals.extend(by_load());
                 proposals
             }
             "scatter" => {

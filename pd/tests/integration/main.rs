@@ -4,5 +4,6 @@ mod etcdctl;
 mod golden;
 mod group;
 mod grpc;
+mod locality;
 mod scale;
 mod simulation;

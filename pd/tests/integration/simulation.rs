@@ -4,14 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rutile_pd::cluster::heat::RegionHeat;
 use rutile_pd::cluster::region_tree::{RegionInfo, RegionTree};
 use rutile_pd::cluster::stores::Stores;
 use rutile_pd::schedule::config::ScheduleConfig;
 use rutile_pd::schedule::controller::OperatorController;
+use rutile_pd::schedule::locality::{DatabaseUsage, Locality};
 use rutile_pd::schedule::operator::{Operator, OperatorStep};
+use rutile_pd::schedule::preferred_node::{LeaderPreferences, NodeAvailability};
 use rutile_pd::schedule::proposal::Goal;
-use rutile_pd::schedule::view::{ClusterView, LeaderPreferences};
+use rutile_pd::schedule::view::{ClusterView, StoreHealth};
 use rutile_pd::schedule::{builder, patrol};
 use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
@@ -21,26 +24,31 @@ const TICK_MS: u64 = 1_000;
 /// Ticks until a new peer has caught up.
 const CATCH_UP_TICKS: u64 = 3;
 
-struct SimCluster {
-    stores: Stores,
-    dead: BTreeSet<u64>,
+pub(super) struct SimCluster {
+    pub stores: Stores,
+    pub dead: BTreeSet<u64>,
     /// Ids of the peers that have lost keys.
     damaged: BTreeSet<u64>,
-    regions: BTreeMap<u64, RegionInfo>,
+    pub regions: BTreeMap<u64, RegionInfo>,
     /// Time at which each pending peer will have caught up, by peer id.
     catching_up: BTreeMap<u64, u64>,
     /// PD's view of the regions.
-    pd_regions: RegionTree,
+    pub pd_regions: RegionTree,
     controller: OperatorController,
-    config: ScheduleConfig,
-    preferences: LeaderPreferences,
-    now_ms: u64,
+    pub config: ScheduleConfig,
+    pub preferences: LeaderPreferences,
+    pub locality: Locality,
+    /// The stores whose nodes serve no clients.
+    pub unready: BTreeSet<u64>,
+    /// The report of each store's node on its clients.
+    pub usage: BTreeMap<u64, Vec<DatabaseUsage>>,
+    pub now_ms: u64,
     next_id: u64,
-    operators: usize,
+    pub operators: usize,
 }
 
 impl SimCluster {
-    fn new(stores: u64, regions: u64, config: ScheduleConfig) -> Self {
+    pub fn new(stores: u64, regions: u64, config: ScheduleConfig) -> Self {
         let mut cluster = SimCluster {
             stores: Stores::default(),
             dead: BTreeSet::new(),
@@ -51,6 +59,9 @@ impl SimCluster {
             controller: OperatorController::default(),
             config,
             preferences: LeaderPreferences::default(),
+            locality: Locality::default(),
+            unready: BTreeSet::new(),
+            usage: BTreeMap::new(),
             now_ms: 1_000_000,
             next_id: 10_000,
             operators: 0,
@@ -88,7 +99,7 @@ impl SimCluster {
         Peer { id: self.next_id, store_id, role: role as i32, is_witness: false }
     }
 
-    fn add_store(&mut self, id: u64, labels: &[(&str, &str)]) {
+    pub fn add_store(&mut self, id: u64, labels: &[(&str, &str)]) {
         let label = |(key, value): &(&str, &str)| StoreLabel { key: (*key).into(), value: (*value).into() };
         let store = Store {
             id,
@@ -99,14 +110,14 @@ impl SimCluster {
         self.stores.put(store, self.now_ms);
     }
 
-    fn set_state(&mut self, id: u64, state: StoreState) {
+    pub fn set_state(&mut self, id: u64, state: StoreState) {
         let mut meta = self.stores.get(StoreId(id)).unwrap().meta.clone();
         meta.state = state as i32;
         self.stores.put(meta, self.now_ms);
     }
 
     /// Simulates one second: heartbeats, scheduling and the execution of commands.
-    fn tick(&mut self, seed: u64) {
+    pub fn tick(&mut self, seed: u64) {
         self.now_ms += TICK_MS;
         let ids: Vec<u64> = self.stores.iter().map(|store| store.meta.id).collect();
         for store_id in ids.into_iter().filter(|id| !self.dead.contains(id)) {
@@ -151,6 +162,7 @@ impl SimCluster {
         let now_ms = self.now_ms;
         self.catching_up.retain(|_, until| *until > now_ms);
         let mut region = self.regions[&id].clone();
+        region.last_heartbeat_ms = now_ms;
         region.pending_peers =
             region.meta.peers.iter().filter(|p| self.catching_up.contains_key(&p.id)).copied().collect();
         let silent_s = |store: u64| (now_ms - self.stores.get(StoreId(store)).unwrap().last_seen_ms) / 1000;
@@ -175,10 +187,23 @@ impl SimCluster {
         let influence = self.controller.influence(&self.pd_regions);
         let config = self.config.clone();
         let mut view = ClusterView::new(&self.pd_regions, &self.stores, &config, &influence, self.now_ms);
-        view.leader_preferences = self.preferences;
-        for proposal in patrol::propose(&mut view, &self.controller, &[], seed) {
+        let is_up =
+            |id: &StoreId| view.stores[id].health == StoreHealth::Up && !self.dead.contains(&id.get());
+        let working: BTreeSet<StoreId> =
+            view.stores.keys().copied().filter(|id| is_up(id) && !self.unready.contains(&id.get())).collect();
+        for store in &working {
+            self.locality.record(
+                *store,
+                self.usage.get(&store.get()).cloned().unwrap_or_default(),
+                self.now_ms,
+            );
+        }
+        self.locality.update(&view, &NodeAvailability { steady: working.clone(), working }, self.preferences);
+        let mut merges = Vec::new();
+        for proposal in patrol::propose(&mut view, &mut self.locality, &self.controller, &[], seed) {
             let region = self.pd_regions.by_id(proposal.region_id).unwrap().clone();
-            if let Goal::MergeInto { .. } = proposal.goal {
+            if let Goal::MergeInto { target } = proposal.goal {
+                merges.push((proposal.region_id.get(), target.get()));
                 continue;
             }
             let ids = self.next_id + 1..;
@@ -188,6 +213,45 @@ impl SimCluster {
                 self.operators += usize::from(self.controller.add(operator).is_ok());
             }
         }
+        // One merge at a time cannot conflict with another.
+        if let Some((source, target)) = merges.pop() {
+            self.merge(source, target);
+        }
+    }
+
+    fn merge(&mut self, source: u64, target: u64) {
+        let source = self.regions.remove(&source).unwrap();
+        let target = self.regions.get_mut(&target).unwrap();
+        if source.meta.start_key < target.meta.start_key {
+            target.meta.start_key = source.meta.start_key.clone();
+        } else {
+            target.meta.end_key = source.meta.end_key.clone();
+        }
+        target.meta.region_epoch.as_mut().unwrap().version += source.epoch().version;
+        target.approximate_size_bytes += source.approximate_size_bytes;
+        self.operators += 1;
+    }
+
+    /// Splits a region into pieces of equal size. The last piece keeps its id.
+    pub fn split(&mut self, id: u64, keys: &[Bytes]) {
+        let mut rest = self.regions[&id].clone();
+        rest.meta.region_epoch.as_mut().unwrap().version += keys.len() as u64;
+        rest.approximate_size_bytes /= keys.len() as u64 + 1;
+        rest.split_ms = self.now_ms;
+        for key in keys {
+            assert!(rest.meta.start_key < key && (rest.meta.end_key.is_empty() || key < &rest.meta.end_key));
+            let mut piece = rest.clone();
+            piece.meta.end_key = key.clone();
+            piece.meta.peers =
+                rest.meta.peers.iter().map(|peer| self.peer(peer.store_id, peer.role())).collect();
+            piece.leader =
+                piece.meta.peers.iter().copied().find(|peer| peer.store_id == rest.leader.unwrap().store_id);
+            self.next_id += 1;
+            piece.meta.id = self.next_id;
+            self.regions.insert(piece.meta.id, piece);
+            rest.meta.start_key = key.clone();
+        }
+        self.regions.insert(id, rest);
     }
 
     /// Executes a PD command as the region's leader would.
@@ -197,6 +261,9 @@ impl SimCluster {
             || response.region_epoch != region.meta.region_epoch
         {
             return;
+        }
+        if let Some(split) = &response.split_region {
+            return self.split(response.region_id, &split.keys);
         }
         if let Some(transfer) = &response.transfer_leader {
             let to = transfer.peer.unwrap();
@@ -274,7 +341,7 @@ impl SimCluster {
         }
     }
 
-    fn peers_on(&self, store: u64) -> usize {
+    pub fn peers_on(&self, store: u64) -> usize {
         self.regions.values().filter(|r| r.meta.peers.iter().any(|p| p.store_id == store)).count()
     }
 
@@ -283,7 +350,7 @@ impl SimCluster {
     }
 
     /// Runs until scheduling has been idle for a while, and returns the simulated seconds elapsed.
-    fn run_until_idle(&mut self) -> u64 {
+    pub fn run_until_idle(&mut self) -> u64 {
         let begin = self.now_ms;
         let mut idle_ticks = 0;
         for seed in 0..20_000 {
@@ -433,7 +500,7 @@ fn abandoned_joint_state_is_completed() {
 }
 
 /// Returns the heat of a region that is written for ever.
-fn steady_writes() -> RegionHeat {
+pub(super) fn steady_writes() -> RegionHeat {
     let load = RegionLoad { writes: 1000, window_ms: u64::MAX, ..Default::default() };
     RegionHeat {
         last_loads: [load.leader_load(); 2],

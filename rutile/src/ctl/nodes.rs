@@ -5,7 +5,7 @@ use std::time::Instant;
 use rutile_client::Client;
 use rutile_cluster::peers::Peers;
 use rutile_console::assessment::Assessment;
-use rutile_pd::schedule::affinity::Gathering;
+use rutile_pd::schedule::preferred_node::Gathering;
 use rutile_proto::ids::StoreId;
 use serde::Deserialize;
 

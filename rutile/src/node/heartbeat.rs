@@ -1,5 +1,5 @@
 //! A node's heartbeats. They report its store and its SQL server to the PD leader, and tell the SQL server
-//! whether the node is the [preferred one](rutile_pd::schedule::affinity).
+//! whether the node is the [preferred one](rutile_pd::schedule::preferred_node).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,14 +7,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rutile_engine::instance::Instance;
-use rutile_pd::schedule::affinity::{Gathering, NodeReport};
+use rutile_engine::instance::usage::BUSY_STATEMENTS_MIN;
+use rutile_pd::schedule::demand::Usage;
+use rutile_pd::schedule::locality::DatabaseUsage;
+use rutile_pd::schedule::preferred_node::{Gathering, NodeReport};
 use rutile_pd::{NodeStatus, PdService};
 use rutile_proto::ids::StoreId;
 use tokio::sync::Notify;
 
+use super::homes;
+
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Number of statements between two heartbeats from which a connection counts as busy.
-const BUSY_STATEMENTS_MIN: u64 = 3;
 
 /// The part of a node that starts after its heartbeats, and stops before them.
 #[derive(Default)]
@@ -27,6 +30,7 @@ pub(super) struct SqlState {
 impl SqlState {
     /// Reports the SQL server from now on, and lets it answer `/preferred`.
     pub fn attach(&self, instance: &Arc<Instance>, pd: Arc<PdService>, store: StoreId) {
+        instance.catalog.attach_homes(homes::directory(Arc::clone(&pd), store));
         instance.routing.attach(move || pd.preference().is_some_and(|preference| preference.store == store));
         self.instance.get_or_init(|| Arc::clone(instance));
     }
@@ -52,8 +56,8 @@ impl HeartbeatSender {
     /// Sends one heartbeat. The outer error is temporary. The inner one means that the node has been removed.
     pub async fn send(
         &self,
-        statement_rate: u64,
-        busy_connections: u64,
+        Usage { statement_rate, busy_connections }: Usage,
+        databases: Vec<DatabaseUsage>,
     ) -> rutile_pd::Result<rutile_pd::Result<()>> {
         let instance = self.sql.instance.get();
         let report = NodeReport {
@@ -64,7 +68,8 @@ impl HeartbeatSender {
             statement_rate,
             busy_connections,
         };
-        let status = NodeStatus { store_id: self.store_id, sql_address: self.sql_address.clone(), report };
+        let status =
+            NodeStatus { store_id: self.store_id, sql_address: self.sql_address.clone(), report, databases };
         match self.pd.send_node_heartbeat(status, &self.others).await {
             removed @ Err(rutile_pd::Error::Rejected(_)) => Ok(removed),
             result => result.map(Ok),
@@ -73,6 +78,13 @@ impl HeartbeatSender {
 
     /// Sends heartbeats until the node is removed, and returns the reason.
     pub async fn run(self) -> rutile_pd::Error {
+        tokio::select! {
+            removed = self.send_until_removed() => removed,
+            never = homes::publish_groups(&self.pd, || self.sql.instance.get().cloned()) => match never {},
+        }
+    }
+
+    async fn send_until_removed(&self) -> rutile_pd::Error {
         let mut last_total = 0;
         let mut last_counts = HashMap::<u64, u64>::new();
         let mut counted_at = Instant::now();
@@ -90,7 +102,9 @@ impl HeartbeatSender {
             last_total = total;
             last_counts = counts;
             counted_at = Instant::now();
-            match self.send(statement_rate, busy_connections as u64).await {
+            let uses = self.sql.instance.get().map(|instance| instance.take_use_counts()).unwrap_or_default();
+            let usage = Usage { statement_rate, busy_connections: busy_connections as u64 };
+            match self.send(usage, homes::report(&uses, elapsed_ms)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(removed)) => return removed,
                 Err(error) => tracing::debug!(%error, "node heartbeat failed"),

@@ -8,6 +8,7 @@
 mod address;
 mod catch_up;
 mod heartbeat;
+mod homes;
 mod pd_client;
 
 use std::sync::Arc;
@@ -111,7 +112,7 @@ impl Node {
             sql_address: addresses.advertised(config.sql_port),
             sql: Arc::default(),
         };
-        let register = async || heartbeat.send(0, 0).await;
+        let register = async || heartbeat.send(Default::default(), Vec::new()).await;
         let Some(admitted) =
             waiting::until("a majority of the PD voters", status.all(), signals, register).await?
         else {

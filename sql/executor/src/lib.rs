@@ -13,6 +13,7 @@
 //! - `own_writes`: makes the snapshot of the indexes agree with the transaction's own rows.
 //! - `key_set`: a set of keys that spills to disk.
 //! - `bulk`: bulk load through SST ingestion.
+//! - `partition_use`: notes the partitions that a statement uses.
 //! - `regions`: finds, splits and scatters the regions of a table.
 //! - `system_tables`: the rows of `information_schema` and the other virtual tables.
 //! - `confinement`: keeps access to server files within a directory.
@@ -26,6 +27,7 @@ pub mod into_file;
 mod key_set;
 pub mod operator;
 mod own_writes;
+mod partition_use;
 pub mod regions;
 pub mod system_tables;
 pub mod writer;

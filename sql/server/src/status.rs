@@ -1,11 +1,12 @@
 //! HTTP status port: serves `/status` (liveness), `/ready` (readiness) and `/preferred` (routing) as JSON,
 //! and `/metrics` for Prometheus.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
@@ -237,10 +238,18 @@ async fn ready(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
     (code, Json(serde_json::json!({ "state": state.as_deref().unwrap_or("ready") })))
 }
 
-/// Like `/ready`, but succeeds only on the cluster's preferred node.
-async fn preferred(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
+/// Like `/ready`, but succeeds only on the cluster's preferred node, or with `?database=name` on the home of that
+/// database. The latter has no effect on the cluster, and every name has a home.
+async fn preferred(
+    State(instance): State<Arc<Instance>>,
+    Query(parameters): Query<HashMap<String, String>>,
+) -> impl IntoResponse {
     instance.drain.record_check();
-    let is_preferred = instance.routing.check();
+    let is_home = |name: &str| instance.catalog.home_of(name).is_some_and(|home| home.is_local);
+    let is_preferred = match parameters.get("database") {
+        Some(name) => instance.routing.is_attached().then(|| is_home(name)),
+        None => instance.routing.check(),
+    };
     let unready = unready_state();
     let (code, state) = match (unready.as_deref(), is_preferred) {
         (Some(state), _) => (StatusCode::SERVICE_UNAVAILABLE, state),
@@ -269,6 +278,11 @@ async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: ExtraMetr
     let mut families = [
         vec![statement_durations(&instance)],
         counter("errors_total", "Statements that have failed", errors),
+        counter(
+            "auto_increment_calls_total",
+            "Calls to other servers for AUTO_INCREMENT values",
+            instance.catalog.counter_calls(),
+        ),
         backups,
         gc,
         replication,

@@ -139,6 +139,7 @@ impl Cluster {
             cluster.start_processes(spec.nodes).await;
             let has_voters = || async { cluster.ctl_table(&["members"]).len() == 3 };
             eventually("PD has three voters", has_voters).await;
+            cluster.keep_leaders_spread().unwrap();
             return cluster;
         }
         cluster.define_pds(spec.pds).unwrap();

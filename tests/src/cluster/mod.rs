@@ -167,6 +167,17 @@ impl Cluster {
         })
     }
 
+    /// Keeps the nodes from gathering the leaders of each database, so that a test's transactions span nodes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD has no leader in time.
+    pub fn keep_leaders_spread(&self) -> Result<()> {
+        wait_until("the leaders stay spread", || {
+            self.ctl(&["scheduler", "off", "leader-affinity"]).map(|_| true)
+        })
+    }
+
     /// Preserves the logs and data after the cluster is dropped, and returns their directory.
     pub fn keep(&mut self) -> &Path {
         self.dir.disable_cleanup(true);

@@ -63,6 +63,7 @@ impl BalancedCluster {
         listener.set_nonblocking(true)?;
         let mut balanced = BalancedCluster { port, background: Vec::new(), cluster };
         balanced.check()?;
+        balanced.cluster.keep_leaders_spread()?;
         balanced.spawn(balance(listener, servers))?;
         Ok(balanced)
     }

@@ -33,7 +33,7 @@
 //! m/h job_id                Subtasks as JSON: backfill work assigned to other servers
 //! m/g table_id              DroppedTable as JSON: data awaiting deletion
 //! m/G, m/H                  the recycle bin; see `recycle_bin`
-//! m/i                       the leader of the AUTO_INCREMENT counters as JSON; see `rutile_cluster::auto_increment`
+//! m/i [seat]                a leader of AUTO_INCREMENT counters as JSON; see `rutile_cluster::auto_increment`
 //! m/C                       the cluster ID whose timeline has been entered, decimal; see `timeline`
 //! m/o, m/u                  whether the binary log is enabled; unlogged transactions; see `binlog`
 //! m/x, m/y, m/z             prepared XA transactions; see `prepared`

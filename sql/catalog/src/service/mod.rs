@@ -31,7 +31,8 @@ use rutile_auth::AccountSet;
 use rutile_base::stage::ExecutionStage;
 use rutile_base::supervisor;
 use rutile_client::{Client, TxnOptions};
-use rutile_cluster::auto_increment::Counters;
+use rutile_cluster::auto_increment::{Counters, Seat};
+use rutile_cluster::homes::{Home, HomeDirectory};
 use rutile_cluster::jobs::{self, JobGuard, JobKey, JobKind, LocalJobs};
 use rutile_cluster::membership::{LEASE_MS, Membership, RENEWAL_WAIT};
 use rutile_cluster::metadata_lock::LockManager;
@@ -119,6 +120,7 @@ pub struct Catalog {
     active_changes: ActiveChanges,
     local_jobs: LocalJobs,
     pub(crate) counters: Arc<Counters>,
+    homes: OnceLock<HomeDirectory>,
     pub job_counters: JobCounters,
     /// The latest schema version in which this server has found the columns of all views up to date.
     pub views_checked: AtomicI64,
@@ -165,6 +167,7 @@ impl Catalog {
             let may_be_alone = lease_file.is_some() && client.lease_id().is_some();
             let catalog = Arc::new(Catalog {
                 counters: Counters::new(client.clone(), Arc::clone(&peers)),
+                homes: OnceLock::new(),
                 metadata_locks: LockManager::new(client.clone(), peers.id(), may_be_alone),
                 membership: Membership::new(client.clone(), peers, predecessor),
                 retained: RetainedDefinitions::default(),
@@ -202,6 +205,12 @@ impl Catalog {
                 "auto-increment-lease",
                 Arc::clone(&catalog.counters).maintain(move || this.snapshot(), catalog.stop.clone()),
             );
+            let this = Arc::clone(&catalog);
+            supervisor::spawn(
+                "auto-increment-claims",
+                Arc::clone(&catalog.counters)
+                    .pursue_claims(move |id| this.home_seat(id), catalog.stop.clone()),
+            );
             Ok(catalog)
         })
     }
@@ -219,10 +228,33 @@ impl Catalog {
         self.peers().close();
     }
 
-    /// Sets whether this server takes the AUTO_INCREMENT counters over from a working leader. At most one
-    /// server should claim them.
+    /// Sets whether this server takes the shared seat of the AUTO_INCREMENT counters over from a working leader.
+    /// At most one server should claim them.
     pub fn claim_counters(&self, is_claimed: bool) {
         self.counters.is_claimed.store(is_claimed, Ordering::Relaxed);
+    }
+
+    /// Returns how often this server has called another for AUTO_INCREMENT values.
+    pub fn counter_calls(&self) -> u64 {
+        self.counters.calls.load(Ordering::Relaxed)
+    }
+
+    /// Makes this the server of a node, which knows the homes of the databases.
+    pub fn attach_homes(&self, directory: HomeDirectory) {
+        self.homes.get_or_init(|| directory);
+    }
+
+    /// Returns the home of a database, whether or not it exists. Returns `None` if this server is not part of a
+    /// node, or its knowledge may be out of date.
+    pub fn home_of(&self, database: &str) -> Option<Home> {
+        let id = self.snapshot().database(database).map(|entry| entry.info.id);
+        self.homes.get()?(id, &self.name_case.database_key(database))
+    }
+
+    /// Returns this node's seat, if it should lead the AUTO_INCREMENT counter of a table.
+    fn home_seat(&self, table: TableId) -> Option<Seat> {
+        let home = self.home_of(&self.snapshot().table_by_id(table)?.0.name)?;
+        (home.is_local && home.is_gathered).then(|| Seat::of_node(home.store))
     }
 
     /// Returns the RPC service between SQL servers.

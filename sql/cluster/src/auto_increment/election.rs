@@ -1,4 +1,4 @@
-//! The election of the counter leader, through transactions on one record.
+//! The election of the counter leader of one [seat](super::seats), through transactions on one record.
 //!
 //! A server that needs a counter and gets no answer writes the next term into the record, which stops the
 //! previous leader from renewing its lease or raising a bound. It serves once the previous lease has ended in
@@ -22,9 +22,9 @@ use serde::{Deserialize, Serialize};
 
 use super::POLL_INTERVAL;
 use super::leader::Term;
+use super::seats::Seat;
 use crate::records;
 
-pub(super) const LEADER_KEY: &[u8] = b"m/i";
 /// Duration of the lease. It is less than the minimum by which timestamps jump when PD restarts with the
 /// default window, so a restarted playground does not wait for its previous process.
 pub(super) const LEASE_MS: u64 = 1_400;
@@ -46,13 +46,13 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
-    /// Decodes the value of [`LEADER_KEY`].
+    /// Decodes the record of a seat.
     ///
     /// # Errors
     ///
     /// Fails if the record is corrupt.
-    pub fn decode(record: Option<&Bytes>) -> Result<Leadership> {
-        record.map_or(Ok(Leadership::default()), |record| records::decode(LEADER_KEY, record))
+    pub fn decode(seat: Seat, record: Option<&Bytes>) -> Result<Leadership> {
+        record.map_or(Ok(Leadership::default()), |record| records::decode(&seat.leader_key(), record))
     }
 
     /// Returns whether `candidate` should replace this leader, from which it has had no answer for `waited`.
@@ -67,10 +67,10 @@ impl Leadership {
 pub(super) struct Election {
     client: Client,
     server: u64,
+    pub seat: Seat,
     state: RwLock<State>,
     /// Held while this server writes the record, and until a term that it has won begins.
     writing: tokio::sync::Mutex<()>,
-    has_resigned: AtomicBool,
 }
 
 #[derive(Default)]
@@ -82,14 +82,8 @@ struct State {
 }
 
 impl Election {
-    pub fn new(client: Client, server: u64) -> Election {
-        Election {
-            client,
-            server,
-            state: RwLock::default(),
-            writing: tokio::sync::Mutex::new(()),
-            has_resigned: AtomicBool::new(false),
-        }
+    pub fn new(client: Client, server: u64, seat: Seat) -> Election {
+        Election { client, server, state: RwLock::default(), writing: tokio::sync::Mutex::new(()), seat }
     }
 
     /// Returns the latest leader that this server knows of.
@@ -102,7 +96,8 @@ impl Election {
         self.state.read().term.as_ref().filter(|term| !term.has_ended()).and_then(f)
     }
 
-    fn term(&self) -> Option<Arc<Term>> {
+    /// Returns the term in which this server leads, if any.
+    pub fn term(&self) -> Option<Arc<Term>> {
         self.with_term(|term| Some(Arc::clone(term)))
     }
 
@@ -121,7 +116,8 @@ impl Election {
     ///
     /// Fails on a storage error.
     pub async fn term_at(&self, ts: Timestamp) -> Result<u64> {
-        let record = Leadership::decode(self.client.snapshot(ts).get(LEADER_KEY).await?.as_ref())?;
+        let stored = self.client.snapshot(ts).get(&self.seat.leader_key()).await?;
+        let record = Leadership::decode(self.seat, stored.as_ref())?;
         self.observe(record);
         Ok(record.term)
     }
@@ -146,7 +142,7 @@ impl Election {
 
     async fn read(&self) -> Result<(Transaction, Leadership)> {
         let txn = self.client.begin(optimistic()).await?;
-        let record = Leadership::decode(txn.get(LEADER_KEY).await?.as_ref())?;
+        let record = Leadership::decode(self.seat, txn.get(&self.seat.leader_key()).await?.as_ref())?;
         self.observe(record);
         Ok((txn, record))
     }
@@ -157,8 +153,13 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// Fails with `AutoIncrementFailed` if this server has resigned, or on a storage error.
-    pub async fn campaign(&self, failed: Leadership, waited: Duration) -> Result<bool> {
+    /// Fails with `AutoIncrementFailed` if this server `has_resigned`, or on a storage error.
+    pub async fn campaign(
+        &self,
+        failed: Leadership,
+        waited: Duration,
+        has_resigned: &AtomicBool,
+    ) -> Result<bool> {
         let _writing = self.writing.lock().await;
         if self.known().term > failed.term || self.term().is_some() {
             return Ok(true);
@@ -169,20 +170,20 @@ impl Election {
         if previous.term > failed.term || !previous.is_replaceable(self.server, now, waited) {
             return Ok(previous.term > failed.term);
         }
-        if self.has_resigned.load(Ordering::Relaxed) {
+        if has_resigned.load(Ordering::Relaxed) {
             return Err(Error::AutoIncrementFailed);
         }
         let until_ms = previous.until_ms.max(now.physical_ms() + LEASE_MS);
         let record = Leadership { term: previous.term + 1, server: Some(self.server), until_ms };
-        if !write(&txn, record).await? {
+        if !self.write(&txn, record).await? {
             return Ok(false);
         }
         self.wait_out(previous).await?;
         let mut state = self.state.write();
         if record.term >= state.known.term {
-            let term = Term::new(self.client.clone(), record, started);
+            let term = Term::new(self.client.clone(), self.seat, record, started);
             *state = State { known: record, term: Some(Arc::new(term)) };
-            tracing::info!(term = record.term, "this server now leads the AUTO_INCREMENT counters");
+            tracing::info!(seat = ?self.seat, term = record.term, "this server now leads the AUTO_INCREMENT counters");
         }
         Ok(true)
     }
@@ -211,21 +212,11 @@ impl Election {
         let until_ms = record.until_ms.max(txn.start_ts().await?.physical_ms() + LEASE_MS);
         if record.term == term.number
             && !term.has_ended()
-            && write(&txn, Leadership { until_ms, ..record }).await?
+            && self.write(&txn, Leadership { until_ms, ..record }).await?
         {
             term.extend_lease(until_ms, started);
         }
         Ok(())
-    }
-
-    /// [Steps down](Election::step_down), and wins no further term.
-    ///
-    /// # Errors
-    ///
-    /// Fails on a storage error.
-    pub async fn resign(&self) -> Result<()> {
-        self.has_resigned.store(true, Ordering::Relaxed);
-        self.step_down(None).await
     }
 
     /// Ends this server's term, unless `number` names another, and gives up its lease and its unused values.
@@ -246,11 +237,16 @@ impl Election {
                 break;
             }
             term.release_unused(&txn).await?;
-            if write(&txn, Leadership { term: record.term, server: None, until_ms: 0 }).await? {
+            if self.write(&txn, Leadership { term: record.term, server: None, until_ms: 0 }).await? {
                 break;
             }
         }
         Ok(())
+    }
+
+    async fn write(&self, txn: &Transaction, record: Leadership) -> Result<bool> {
+        txn.put(self.seat.leader_key(), records::encode(&record)?)?;
+        try_commit(txn).await
     }
 }
 
@@ -258,11 +254,6 @@ impl Election {
 /// too.
 pub(super) fn optimistic() -> TxnOptions {
     TxnOptions { mode: TxnMode::Optimistic, allow_on_almost_full: true, ..TxnOptions::default() }
-}
-
-async fn write(txn: &Transaction, record: Leadership) -> Result<bool> {
-    txn.put(LEADER_KEY, records::encode(&record)?)?;
-    try_commit(txn).await
 }
 
 /// Commits a transaction. Returns `false` if it should be repeated from the start, whether or not it has

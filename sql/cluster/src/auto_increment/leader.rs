@@ -11,7 +11,8 @@ use rutile_client::{Client, Transaction};
 use rutile_error::{Error, Result};
 use rutile_schema::model::InfoSchema;
 
-use super::election::{LEADER_KEY, LEASE_MS, Leadership, optimistic, try_commit};
+use super::election::{LEASE_MS, Leadership, optimistic, try_commit};
+use super::seats::Seat;
 use super::{Answer, Batch, CounterId, Demand};
 use crate::auto_increment::sequence::{self, Sequence};
 
@@ -33,6 +34,7 @@ const RELEASED_COUNTERS_MAX: usize = 1024;
 /// The state of the leader in one term. It is discarded with the term.
 pub(super) struct Term {
     client: Client,
+    seat: Seat,
     pub number: u64,
     counters: DashMap<CounterId, Arc<Counter>>,
     /// The end of the lease in cluster timestamps.
@@ -47,7 +49,7 @@ pub(super) struct Term {
 
 #[derive(Default)]
 struct Counter {
-    /// `None` until the first bound of the term is stored.
+    /// `None` until the first bound of the term is stored, and after a transfer to another seat.
     state: Mutex<Option<CounterState>>,
     /// Held while the stored bound is accessed.
     storing: Arc<tokio::sync::Mutex<()>>,
@@ -104,9 +106,10 @@ fn bound_key(id: CounterId) -> Bytes {
 
 impl Term {
     /// Begins the term of `record`, whose transaction began at `started`.
-    pub fn new(client: Client, record: Leadership, started: Instant) -> Term {
+    pub fn new(client: Client, seat: Seat, record: Leadership, started: Instant) -> Term {
         Term {
             client,
+            seat,
             number: record.term,
             counters: DashMap::new(),
             until_ms: AtomicU64::new(record.until_ms),
@@ -198,7 +201,7 @@ impl Term {
         }
         let is_recent = now_ms < self.renewed_ms.load(Ordering::Relaxed) + LEASE_MS;
         let until_ms = if is_recent { self.until_ms.load(Ordering::Relaxed) } else { 0 };
-        (!self.has_ended()).then_some(Answer { next, term: self.number, until_ms })
+        (!self.has_ended()).then_some(Answer { next, seat: self.seat, term: self.number, until_ms })
     }
 
     /// Applies operations to a counter if its stored bound covers them.
@@ -231,7 +234,8 @@ impl Term {
         self.answer(before)
     }
 
-    /// Applies a batch, after raising the stored bound if necessary. Returns `None` if the term has ended.
+    /// Applies a batch, after raising the stored bound if necessary. Returns `None` if the term has ended, or
+    /// the counter belongs to another seat.
     ///
     /// # Errors
     ///
@@ -247,41 +251,75 @@ impl Term {
         let _storing = counter.storing.lock().await;
         if demands.iter().all(Demand::is_read) && self.next(id).is_none() {
             // Reserving would write, and leave a gap in a table that this term may never insert into.
-            let stored = self.client.snapshot(self.client.timestamp().await?).get(&bound_key(id)).await?;
-            return Ok(self.answer(sequence::decode_bound(stored.as_ref())?.saturating_add(1)));
+            let stored = self.read_bound(&self.client.begin(optimistic()).await?, id).await?;
+            return Ok(stored.and_then(|bound| self.answer(bound.saturating_add(1))));
         }
         while !self.has_ended() {
             if let Some(answer) = self.try_serve(id, demands) {
                 return Ok(Some(answer));
             }
-            self.reserve(id, &counter, demands).await?;
+            if !self.reserve(id, &counter, demands).await? {
+                break;
+            }
         }
         Ok(None)
     }
 
-    /// Stores a bound that covers `demands`, or ends the term if a later term has begun. The caller holds
-    /// [`Counter::storing`].
-    async fn reserve(&self, id: CounterId, counter: &Counter, demands: &[Demand]) -> Result<()> {
-        let key = bound_key(id);
-        let leader_key = Bytes::from_static(LEADER_KEY);
+    /// Returns the stored bound of a counter, or `None` if it belongs to another seat. Also returns `None`, and
+    /// ends the term, if a later term has begun.
+    async fn read_bound(&self, txn: &Transaction, id: CounterId) -> Result<Option<u64>> {
+        let keys = [self.seat.leader_key(), Seat::assignment_key(id), bound_key(id)];
+        let stored = txn.batch_get(keys.to_vec()).await?;
+        let [leader, assignment, bound] = keys.map(|key| stored.get(&key));
+        if Leadership::decode(self.seat, leader)?.term != self.number {
+            self.end();
+            return Ok(None);
+        }
+        if Seat::decode(assignment)? == self.seat {
+            sequence::decode_bound(bound).map(Some)
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Tries once to assign a counter to another seat, and to give back its unused values. The answers that this
+    /// term has given stay valid, because they precede everything that the other seat's leader does. After a
+    /// failure, this term continues above the stored bound.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a storage error.
+    pub async fn transfer(&self, id: CounterId, seat: Seat) -> Result<()> {
+        self.used_ms.store(self.elapsed_ms(), Ordering::Relaxed);
+        let counter = Arc::clone(&self.counters.entry(id).or_default());
+        let _storing = counter.storing.lock().await;
+        let txn = self.client.begin(optimistic()).await?;
+        let Some(stored) = self.read_bound(&txn, id).await? else { return Ok(()) };
+        let last = counter.state.lock().take().map_or(stored, |state| state.next - 1);
+        txn.put(bound_key(id), sequence::encode_bound(last))?;
+        txn.put(Seat::assignment_key(id), seat.encode())?;
+        try_commit(&txn).await.map(drop)
+    }
+
+    /// Stores a bound that covers `demands`. Returns false if this term does not lead the counter. The caller
+    /// holds [`Counter::storing`].
+    async fn reserve(&self, id: CounterId, counter: &Counter, demands: &[Demand]) -> Result<bool> {
         for _ in 0..ATTEMPTS_MAX {
             let txn = self.client.begin(optimistic()).await?;
-            let stored = txn.batch_get(vec![leader_key.clone(), key.clone()]).await?;
-            if Leadership::decode(stored.get(&leader_key))?.term != self.number {
-                self.end();
-                return Ok(());
-            }
-            let stored = sequence::decode_bound(stored.get(&key))?;
+            let Some(stored) = self.read_bound(&txn, id).await? else {
+                assert!(self.has_ended() || counter.state.lock().is_none(), "a counter has one leader");
+                return Ok(false);
+            };
             // Once this term has stored a bound, no other can, so the values up to `stored` are its own.
             let previous = *counter.state.lock();
             let next = previous.map_or(stored.saturating_add(1), |state| state.next);
             let reservation =
                 Reservation::plan(previous.map(|state| state.reservation), next, demands, Instant::now());
-            txn.put(key.clone(), sequence::encode_bound(reservation.bound.max(stored)))?;
+            txn.put(bound_key(id), sequence::encode_bound(reservation.bound.max(stored)))?;
             if try_commit(&txn).await? {
                 counter.state.lock().get_or_insert(CounterState { next, reservation }).reservation =
                     reservation;
-                return Ok(());
+                return Ok(true);
             }
         }
         Err(Error::AutoIncrementFailed)

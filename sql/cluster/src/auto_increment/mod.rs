@@ -1,6 +1,6 @@
 //! The AUTO_INCREMENT counters of the cluster. One elected SQL server, the *counter leader*, keeps them in
 //! memory and stores an upper *bound* for each ahead of use. The other servers send it their requests in
-//! batches.
+//! batches. Counters that are assigned to different [seats] have different leaders.
 //!
 //! Invariants:
 //!
@@ -9,7 +9,8 @@
 //!    therefore starts before any such transaction of a successor, which either sees its write or conflicts
 //!    with it. No clock is involved. A leader that steps down lowers the bounds to its last values. It has
 //!    stopped answering by then, and the same transaction writes the leader record, so it commits before the
-//!    next term begins or not at all.
+//!    next term begins or not at all. A leader that transfers a counter to
+//!    another seat likewise stops answering for it first.
 //! 2. **Ordered.** A request that begins after another has ended sees its effect, whether that issued a value
 //!    or recorded an explicit one. Within a term, memory ensures this. Across terms, the *caller* checks that
 //!    no successor had begun to serve when the request began. It compares a new timestamp with the lease in
@@ -22,29 +23,36 @@
 
 mod election;
 mod leader;
+mod seats;
 pub mod sequence;
 
+use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use rutile_base::cpu::RoundTrip;
 use rutile_base::supervisor;
 use rutile_client::{Client, Transaction};
 use rutile_error::{Error, Result};
 use rutile_proto::ids::Timestamp;
+use rutile_proto::release::Release;
 use rutile_schema::model::{InfoSchema, TableId, TableInfo};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use self::election::{Election, Leadership, RENEW_INTERVAL};
+use self::seats::Elections;
 use crate::peers::{PeerRequest, Peers};
 
 pub use self::election::try_commit;
+pub use self::seats::Seat;
+
 /// Time without an answer after which a caller checks whether the leader must be replaced.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Interval between such checks.
@@ -55,6 +63,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const CLAIM_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum interval at which the counters of dropped tables are removed from memory.
 const EVICT_INTERVAL: Duration = Duration::from_secs(600);
+/// Maximum number of counters that a server fetches in one such attempt.
+const FETCHES_MAX: usize = 64;
+/// The first release whose servers know other seats than the shared one.
+const HAS_SEATS: Release = Release(0, 6, 0);
 
 /// Identifies a counter. Lowering a table's AUTO_INCREMENT starts a new epoch, because a counter never
 /// decreases.
@@ -143,19 +155,23 @@ impl Demand {
 /// Operations that the leader applies to a counter, in order and atomically.
 #[derive(Clone, Serialize, Deserialize)]
 struct Batch {
+    #[serde(default, skip_serializing_if = "Seat::is_shared")]
+    seat: Seat,
     counter: CounterId,
     demands: Vec<Demand>,
 }
 
 impl PeerRequest for Batch {
     const METHOD: &'static str = "auto_increment";
-    /// `None` if the server is not the leader or cannot reach the stores.
+    /// `None` if the server is not the counter's leader or cannot reach the stores.
     type Response = Option<Answer>;
 }
 
 /// Asks the leader of a term to step down. A repeated or late request has no effect on later terms.
 #[derive(Clone, Serialize, Deserialize)]
 struct StepDown {
+    #[serde(default, skip_serializing_if = "Seat::is_shared")]
+    seat: Seat,
     term: u64,
 }
 
@@ -164,10 +180,26 @@ impl PeerRequest for StepDown {
     type Response = ();
 }
 
+/// Asks the leader of seat `from` to assign a counter to seat `to`. A late request can only make the counter's
+/// home fetch it again.
+#[derive(Clone, Serialize, Deserialize)]
+struct Transfer {
+    counter: CounterId,
+    from: Seat,
+    to: Seat,
+}
+
+impl PeerRequest for Transfer {
+    const METHOD: &'static str = "auto_increment_transfer";
+    type Response = ();
+}
+
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Answer {
     /// The counter's next value before the operations, from which the caller derives their results.
     next: u64,
+    #[serde(default, skip_serializing_if = "Seat::is_shared")]
+    seat: Seat,
     term: u64,
     /// The end of the leader's lease, as in [`Leadership`].
     until_ms: u64,
@@ -181,40 +213,64 @@ struct Queue {
     is_sending: bool,
     /// A value that the counter is known to have reached.
     next_seen: u64,
+    /// The seat that has answered last.
+    seat: Seat,
 }
 
 /// One server's access to the counters.
 pub struct Counters {
     client: Client,
     peers: Arc<Peers>,
-    election: Election,
+    elections: Elections,
     queues: DashMap<CounterId, Queue>,
-    /// Whether this server should lead, even if another server is leading.
+    /// The counters for which this server has called another since its last attempt to fetch some.
+    remote: Mutex<HashSet<CounterId>>,
+    /// Whether this server should lead the shared seat, even if another server is leading.
     pub is_claimed: AtomicBool,
+    has_resigned: AtomicBool,
+    /// The number of batches that this server has sent to others.
+    pub calls: AtomicU64,
 }
 
 impl Counters {
-    /// Creates the service of a server, which becomes the leader when it needs a counter and finds no other,
-    /// or when it claims the counters.
+    /// Creates the service of a server, which becomes a leader when it needs a counter and finds no other,
+    /// or when it claims counters.
     pub fn new(client: Client, peers: Arc<Peers>) -> Arc<Counters> {
-        let election = Election::new(client.clone(), peers.id());
-        let queues = DashMap::new();
-        let is_claimed = AtomicBool::new(false);
-        let counters = Arc::new(Counters { client, peers, election, queues, is_claimed });
+        let counters = Arc::new(Counters {
+            elections: Elections::new(client.clone(), peers.id()),
+            client,
+            peers,
+            queues: DashMap::new(),
+            remote: Mutex::default(),
+            is_claimed: AtomicBool::new(false),
+            has_resigned: AtomicBool::new(false),
+            calls: AtomicU64::new(0),
+        });
         let this = Arc::clone(&counters);
         counters.peers.handle(move |request: StepDown| {
-            let this = Arc::clone(&this);
+            let election = this.elections.of(request.seat);
             async move {
-                if let Err(error) = this.election.step_down(Some(request.term)).await {
+                if let Err(error) = election.step_down(Some(request.term)).await {
                     tracing::debug!(%error, "cannot step down as the counter leader; the lease will expire");
                 }
             }
         });
         let this = Arc::clone(&counters);
-        counters.peers.handle(move |batch: Batch| {
-            let this = Arc::clone(&this);
+        counters.peers.handle(move |request: Transfer| {
+            let term = this.elections.of(request.from).term();
             async move {
-                let answer = this.election.term_after_campaign().await?.serve(&batch).await;
+                if let Some(term) = term
+                    && let Err(error) = term.transfer(request.counter, request.to).await
+                {
+                    tracing::debug!(%error, "cannot transfer an AUTO_INCREMENT counter");
+                }
+            }
+        });
+        let this = Arc::clone(&counters);
+        counters.peers.handle(move |batch: Batch| {
+            let election = this.elections.of(batch.seat);
+            async move {
+                let answer = election.term_after_campaign().await?.serve(&batch).await;
                 answer
                     .inspect_err(|error| tracing::warn!(%error, "cannot reserve AUTO_INCREMENT values"))
                     .ok()?
@@ -223,7 +279,7 @@ impl Counters {
         counters
     }
 
-    /// Renews the leader's lease, pursues a claim and evicts counters until `stop`. An eviction visits all
+    /// Renews this server's leases and evicts counters until `stop`. An eviction visits all
     /// counters, so it runs only if the schema has changed. A counter of a dropped table that is in use, or
     /// was recently, stays until the next eviction.
     pub async fn maintain(
@@ -233,60 +289,113 @@ impl Counters {
     ) {
         let mut evicted_at = Instant::now();
         let mut evicted_version = 0;
-        let mut claimed_at = Instant::now();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(RENEW_INTERVAL) => {}
             }
+            let elections = self.elections.all();
             if !self.client.suspects_local_stall()
-                && let Err(error) = self.election.renew().await
+                && let Err(error) = join_all(elections.iter().map(|election| election.renew()))
+                    .await
+                    .into_iter()
+                    .collect::<Result<()>>()
             {
                 tracing::debug!(%error, "cannot renew the lease of the counter leader");
-            }
-            if self.is_claimed.load(Ordering::Relaxed) && claimed_at.elapsed() > CLAIM_INTERVAL {
-                claimed_at = Instant::now();
-                if let Err(error) = self.take_over().await {
-                    tracing::debug!(%error, "cannot take over the AUTO_INCREMENT counters");
-                }
             }
             let schema = current_schema();
             if evicted_at.elapsed() > EVICT_INTERVAL && schema.version() != evicted_version {
                 evicted_at = Instant::now();
                 evicted_version = schema.version();
                 self.queues.retain(|id, queue| queue.is_sending || id.exists_in(&schema));
-                self.election.with_term(|term| {
+                for term in elections.iter().filter_map(|election| election.term()) {
                     term.evict(&schema, EVICT_INTERVAL);
-                    Some(())
-                });
+                }
             }
         }
     }
 
-    /// Asks the leader to step down, and campaigns, unless this server leads. Another server may win instead.
-    async fn take_over(&self) -> Result<()> {
-        if self.election.with_term(|_| Some(())).is_some() {
+    /// Takes counters over from working leaders until `stop`: all of the shared seat if it is claimed, and those
+    /// that this server uses of the tables whose home it is. `home_seat` returns this node's seat for such a table.
+    pub async fn pursue_claims(
+        self: Arc<Self>,
+        home_seat: impl Fn(TableId) -> Option<Seat>,
+        stop: CancellationToken,
+    ) {
+        while tokio::time::timeout(CLAIM_INTERVAL, stop.cancelled()).await.is_err() {
+            if self.is_claimed.load(Ordering::Relaxed)
+                && let Err(error) = self.take_over(Seat::SHARED).await
+            {
+                tracing::debug!(%error, "cannot take over the AUTO_INCREMENT counters");
+            }
+            let remote = std::mem::take(&mut *self.remote.lock());
+            if Release::enabled() < HAS_SEATS {
+                continue;
+            }
+            let wanted: Vec<(CounterId, Seat)> = remote
+                .into_iter()
+                .filter_map(|id| Some((id, home_seat(id.table)?)))
+                .take(FETCHES_MAX)
+                .collect();
+            for (id, seat) in wanted {
+                if let Err(error) = self.fetch(id, seat).await {
+                    tracing::debug!(%error, "cannot fetch an AUTO_INCREMENT counter");
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Asks the leader of a seat to step down, and campaigns, unless this server leads. Another server may win
+    /// instead.
+    async fn take_over(&self, seat: Seat) -> Result<()> {
+        let election = self.elections.of(seat);
+        if election.term().is_some() {
             return Ok(());
         }
-        let leader = self.election.current().await?;
-        if let Some(server) = leader.server.filter(|server| *server != self.peers.id()) {
+        let leader = election.current().await?;
+        if let Some(server) = self.other_server(leader) {
             // A leader that does not answer is replaced once its lease has expired.
-            let _ = self.peers.call(server, StepDown { term: leader.term }, SILENCE_MAX).await;
+            let _ = self.peers.call(server, StepDown { seat, term: leader.term }, SILENCE_MAX).await;
         }
-        self.election.campaign(leader, Duration::ZERO).await?;
+        election.campaign(leader, Duration::ZERO, &self.has_resigned).await?;
         Ok(())
     }
 
-    /// Stops leading for good, so that another server can take over at once.
+    /// Leads the seat `to`, and asks the leader of a counter to transfer it there.
+    async fn fetch(&self, counter: CounterId, to: Seat) -> Result<()> {
+        self.take_over(to).await?;
+        let from = self.stored_seat(counter).await?;
+        if let Some(server) = self.other_server(self.elections.of(from).known()).filter(|_| from != to) {
+            // If this fails, the next use of the counter leads to another attempt.
+            let _ = self.peers.call(server, Transfer { counter, from, to }, SILENCE_MAX).await;
+        }
+        Ok(())
+    }
+
+    fn other_server(&self, leader: Leadership) -> Option<u64> {
+        leader.server.filter(|server| *server != self.peers.id())
+    }
+
+    async fn stored_seat(&self, id: CounterId) -> Result<Seat> {
+        let snapshot = self.client.snapshot(self.client.timestamp().await?);
+        Seat::decode(snapshot.get(&Seat::assignment_key(id)).await?.as_ref())
+    }
+
+    /// Stops leading for good, so that other servers can take over at once.
     pub async fn resign(&self) {
-        if let Err(error) = self.election.resign().await {
-            tracing::debug!(%error, "cannot resign as the counter leader; the lease will expire");
+        self.has_resigned.store(true, Ordering::Relaxed);
+        let elections = self.elections.all();
+        for result in join_all(elections.iter().map(|election| election.step_down(None))).await {
+            if let Err(error) = result {
+                tracing::debug!(%error, "cannot resign as the counter leader; the lease will expire");
+            }
         }
     }
 
     /// Returns whether a counter is known to be above `value`, without a request.
     pub fn has_passed(&self, id: CounterId, value: u64) -> bool {
-        let next = self.election.with_term(|term| term.next(id));
+        let next = self.elections.find_in_terms(|term| term.next(id));
         next.or_else(|| Some(self.queues.get(&id)?.next_seen)).is_some_and(|next| next > value)
     }
 
@@ -309,7 +418,7 @@ impl Counters {
                 None => self.client.timestamp().await?,
             })
         };
-        let (mut answer, now) = match self.election.with_term(|term| term.try_serve(id, &[demand])) {
+        let (mut answer, now) = match self.elections.find_in_terms(|term| term.try_serve(id, &[demand])) {
             Some(answer) => (answer, now.await?),
             None => Box::pin(futures::future::try_join(self.enqueue(id, demand), now)).await?,
         };
@@ -328,9 +437,8 @@ impl Counters {
         began: Timestamp,
     ) -> BoxFuture<'a, Result<Answer>> {
         Box::pin(async move {
-            let current = self.election.term_at(began).await?;
             let mut answer = answer;
-            while answer.term < current {
+            while answer.term < self.elections.of(answer.seat).term_at(began).await? {
                 answer = self.enqueue(id, demand).await?;
             }
             Ok(answer)
@@ -348,22 +456,23 @@ impl Counters {
         if !was_sending {
             supervisor::spawn("auto-increment-batches", Arc::clone(self).send_batches(id));
         }
-        let answer = receiver.await;
-        let is_leader = self.election.with_term(|_| Some(())).is_some();
-        if !is_leader {
+        let answer = receiver.await.unwrap_or(Err(Error::AutoIncrementFailed))?;
+        if self.elections.of(answer.seat).term().is_none() {
             trip.end();
         }
-        answer.unwrap_or(Err(Error::AutoIncrementFailed))
+        Ok(answer)
     }
 
     /// Sends a counter's requests until none is waiting.
     fn send_batches(self: Arc<Self>, id: CounterId) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut next_seen = 0;
+            let mut seat = self.queues.get(&id).map_or(Seat::SHARED, |queue| queue.seat);
             loop {
                 let (demands, callers): (Vec<_>, Vec<_>) = {
                     let mut queue = self.queues.entry(id).or_default();
                     queue.next_seen = queue.next_seen.max(next_seen);
+                    queue.seat = seat;
                     queue.waiting.retain(|(_, caller)| !caller.is_closed());
                     queue.is_sending = !queue.waiting.is_empty();
                     queue.waiting.drain(..).unzip()
@@ -371,8 +480,9 @@ impl Counters {
                 if demands.is_empty() {
                     return;
                 }
-                let batch = Batch { counter: id, demands };
-                let mut result = self.send(&batch).await;
+                let mut batch = Batch { seat, counter: id, demands };
+                let mut result = self.send(&mut batch).await;
+                seat = batch.seat;
                 for (demand, caller) in batch.demands.iter().zip(callers) {
                     let _ = caller.send(result.clone());
                     if let Ok(answer) = &mut result {
@@ -387,21 +497,28 @@ impl Counters {
         })
     }
 
-    /// Sends a batch to the leader, and replaces the leader if it fails.
-    async fn send(&self, batch: &Batch) -> Result<Answer> {
+    /// Sends a batch to the counter's leader. It follows the counter to another seat, and replaces a leader that
+    /// fails.
+    async fn send(&self, batch: &mut Batch) -> Result<Answer> {
         let mut started = Instant::now();
-        let mut leader = self.election.known();
+        let mut election = self.elections.of(batch.seat);
+        let mut leader = election.known();
         let mut first_asked = started;
         while started.elapsed() < REQUEST_TIMEOUT {
-            let answer = match self.election.with_term(|term| Some(Arc::clone(term))) {
+            let answer = match election.term() {
                 Some(term) => term.serve(batch).await?,
-                None => self.ask(leader, batch, first_asked).await?,
+                None => self.ask(&election, leader, batch, first_asked).await?,
             };
             if let Some(answer) = answer {
                 return Ok(answer);
             }
-            if self.election.campaign(leader, first_asked.elapsed()).await? {
-                leader = self.election.known();
+            let seat = self.stored_seat(batch.counter).await?;
+            if seat != batch.seat
+                || election.campaign(leader, first_asked.elapsed(), &self.has_resigned).await?
+            {
+                batch.seat = seat;
+                election = self.elections.of(seat);
+                leader = election.known();
                 first_asked = Instant::now();
             } else {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -415,11 +532,19 @@ impl Counters {
 
     /// Calls another server. A slow call is abandoned only when the leader has changed, because its values
     /// are lost.
-    async fn ask(&self, leader: Leadership, batch: &Batch, first_asked: Instant) -> Result<Option<Answer>> {
-        let Some(server) = leader.server.filter(|server| *server != self.peers.id()) else { return Ok(None) };
+    async fn ask(
+        &self,
+        election: &Election,
+        leader: Leadership,
+        batch: &Batch,
+        first_asked: Instant,
+    ) -> Result<Option<Answer>> {
+        let Some(server) = self.other_server(leader) else { return Ok(None) };
+        self.remote.lock().insert(batch.counter);
+        self.calls.fetch_add(1, Ordering::Relaxed);
         let replaced = async {
             tokio::time::sleep(SILENCE_MAX).await;
-            while !self.election.campaign(leader, first_asked.elapsed()).await? {
+            while !election.campaign(leader, first_asked.elapsed(), &self.has_resigned).await? {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(None)

@@ -27,6 +27,7 @@ pub mod routing;
 pub mod rsa_key;
 mod status;
 mod tls;
+pub mod usage;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

@@ -83,6 +83,11 @@ impl Routing {
         Some(is_preferred)
     }
 
+    /// Returns whether the server is part of a node.
+    pub fn is_attached(&self) -> bool {
+        self.is_preferred.get().is_some()
+    }
+
     /// Returns whether a load balancer watches `/preferred`.
     pub fn is_watched(&self) -> bool {
         self.checks.lock().is_some_and(|checks| checks.is_load_balancer(Instant::now()))

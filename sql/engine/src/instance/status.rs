@@ -6,11 +6,12 @@ use std::time::Instant;
 
 use rutile_base::stage::IoTarget;
 use rutile_monitor::activity::{Activity, Actor};
-use rutile_monitor::status::{Counter, StatusCounters, TableIoCounts};
+use rutile_monitor::status::{Counter, RecentUses, StatusCounters, TableIoCounts};
 use rutile_schema::model::TableId;
 
 use super::Instance;
 use super::connection::ConnectionHandle;
+use super::usage::UseCounts;
 
 /// Minimum growth in the number of table I/O entries before those of dropped tables are removed.
 const PRUNE_ENTRIES_MIN: usize = 1024;
@@ -22,6 +23,8 @@ const ACCOUNTS_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct RetiredStatus {
     counters: StatusCounters,
+    table_io: TableIoCounts,
+    recent_uses: RecentUses,
     accounts: BTreeMap<Actor, Activity>,
     /// Number of table I/O entries after those of dropped tables were last removed.
     pruned_entries: usize,
@@ -34,7 +37,8 @@ impl RetiredStatus {
         let mut counters = std::mem::take(&mut connection.status.lock().counters);
         counters.collect(&connection.stage);
         self.counters.add_counters(&counters);
-        add_io(&mut self.counters.table_io, &counters.table_io);
+        counters.add_table_io_to(&mut self.table_io);
+        counters.take_recent_uses(&mut self.recent_uses);
         let Some(account) = account_of(connection) else { return };
         let has_room = self.accounts.len() < ACCOUNTS_MAX || self.accounts.contains_key(&account);
         let totals = self.accounts.entry(if has_room { account } else { Actor::default() }).or_default();
@@ -52,12 +56,6 @@ fn account_of(connection: &ConnectionHandle) -> Option<Actor> {
     Some(Actor { thread: None, user: Some(user), host: Some(host.to_owned()) })
 }
 
-fn add_io(totals: &mut TableIoCounts, counts: &TableIoCounts) {
-    for (target, io) in counts {
-        *totals.entry(*target).or_default() += *io;
-    }
-}
-
 impl Instance {
     /// Removes a connection from the registry, and adds its counters to the server's.
     pub fn disconnect(&self, id: u64) {
@@ -68,13 +66,12 @@ impl Instance {
             self.clients.fetch_sub(1, Ordering::Relaxed);
         }
         retired.absorb(&connection, true);
-        if retired.counters.table_io.len() > 2 * retired.pruned_entries + PRUNE_ENTRIES_MIN {
+        if retired.table_io.len() > 2 * retired.pruned_entries + PRUNE_ENTRIES_MIN {
             let schema = self.catalog.snapshot();
-            retired
-                .counters
-                .table_io
-                .retain(|IoTarget { table, .. }, _| schema.owner_of(TableId(*table)).is_some());
-            retired.pruned_entries = retired.counters.table_io.len();
+            let exists = |table: &i64| schema.owner_of(TableId(*table)).is_some();
+            retired.table_io.retain(|IoTarget { table, .. }, _| exists(table));
+            retired.recent_uses.retain(|table, _| exists(table));
+            retired.pruned_entries = retired.table_io.len();
         }
     }
 
@@ -107,13 +104,27 @@ impl Instance {
         (retired.counters[Counter::Questions] + counts.values().sum::<u64>(), counts)
     }
 
+    /// Returns the use of each database and table since the last call.
+    pub fn take_use_counts(&self) -> UseCounts {
+        let schema = self.catalog.snapshot();
+        let mut counts = UseCounts::default();
+        let ended = std::mem::take(&mut self.retired.lock().recent_uses);
+        counts.add(&ended, false, &schema);
+        for connection in &self.connections {
+            let mut uses = RecentUses::new();
+            connection.status.lock().counters.take_recent_uses(&mut uses);
+            counts.add(&uses, true, &schema);
+        }
+        counts
+    }
+
     /// Returns the table I/O of all current and past sessions.
     pub fn table_io(&self) -> TableIoCounts {
         let retired = self.retired.lock();
-        let mut totals = retired.counters.table_io.clone();
+        let mut totals = retired.table_io.clone();
         self.connections
             .iter()
-            .for_each(|connection| add_io(&mut totals, &connection.status.lock().counters.table_io));
+            .for_each(|connection| connection.status.lock().counters.add_table_io_to(&mut totals));
         totals
     }
 

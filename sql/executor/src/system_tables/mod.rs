@@ -79,6 +79,7 @@ fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, R
             "SCHEMATA_EXTENSIONS" => databases::extensions(request),
             "ST_GEOMETRY_COLUMNS" => spatial::geometry_columns(request),
             "ST_SPATIAL_REFERENCE_SYSTEMS" => spatial::reference_systems(ctx),
+            "RUTILE_DATABASE_HOMES" => databases::homes(request),
             "RUTILE_TTL_STATUS" => ttl::status(ctx).await?,
             "RUTILE_ENCRYPTION_STATUS" => encryption::status(ctx).await?,
             "ST_UNITS_OF_MEASURE" => spatial::units(),

@@ -38,7 +38,12 @@ pub(super) enum Scope {
 impl Scope {
     pub(super) fn of(system: &TableInfo) -> Scope {
         match system.name.as_str() {
-            "SCHEMATA" | "SCHEMATA_EXTENSIONS" | "ROUTINES" | "PARAMETERS" | "EVENTS" => Scope::Databases,
+            "SCHEMATA"
+            | "SCHEMATA_EXTENSIONS"
+            | "ROUTINES"
+            | "PARAMETERS"
+            | "EVENTS"
+            | "RUTILE_DATABASE_HOMES" => Scope::Databases,
             "TABLES"
             | "COLUMNS"
             | "VIEWS"

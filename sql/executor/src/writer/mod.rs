@@ -39,6 +39,7 @@ use self::cascade::{ForeignKeyState, RowChange};
 use self::key_locks::KeyLocks;
 pub(crate) use self::key_locks::KeyMode;
 use crate::context::{Effects, StatementContext};
+use crate::partition_use;
 use rutile_catalog::auto_id;
 use rutile_error::{Error, Result};
 use rutile_planner::context::FastPath;
@@ -574,6 +575,10 @@ impl<'a> TableWriter<'a> {
             self.spill_entries(index).await?;
         }
         self.effects.record_row_change(self.table.id, 1);
+        if self.router.is_some() {
+            let (changed_rows, _) = self.eval.stage.rows();
+            partition_use::note(self.table, table.id, changed_rows as usize, self.eval);
+        }
         self.count_change(|io| io.inserts += 1);
         Ok(())
     }

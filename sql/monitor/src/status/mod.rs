@@ -83,19 +83,33 @@ pub fn not_applicable() -> impl Iterator<Item = &'static str> {
 /// Operation counts by table and index.
 pub type TableIoCounts = AHashMap<IoTarget, TableIo>;
 
+/// The number of statements that have used each table or partition, by its id. A statement counts once for each
+/// index.
+pub type RecentUses = AHashMap<i64, u64>;
+
+/// A session's use of a table or index.
+#[derive(Debug, Clone, Copy, Default)]
+struct TargetCounts {
+    io: TableIo,
+    /// The number of statements since [`StatusCounters::take_recent_uses`].
+    recent_uses: u64,
+}
+
 /// The counters of a session, or their sum over several sessions.
 #[derive(Debug, Clone)]
 pub struct StatusCounters {
     values: [u64; VARIANTS.len()],
     /// `Sort_rows` and `Created_tmp_tables` at the end of the last statement.
     attributed: (u64, u64),
-    pub table_io: TableIoCounts,
+    targets: AHashMap<IoTarget, TargetCounts>,
+    /// Whether any of `targets` has recent uses.
+    has_recent_uses: bool,
 }
 
 impl Default for StatusCounters {
     fn default() -> StatusCounters {
         let values = [0; VARIANTS.len()];
-        StatusCounters { values, attributed: (0, 0), table_io: TableIoCounts::default() }
+        StatusCounters { values, attributed: (0, 0), targets: AHashMap::new(), has_recent_uses: false }
     }
 }
 
@@ -164,7 +178,27 @@ impl StatusCounters {
         self[Counter::HandlerWrite] += io.inserts;
         self[Counter::HandlerUpdate] += io.updates;
         self[Counter::HandlerDelete] += io.deletes;
-        *self.table_io.entry(target).or_default() += io;
+        let counts = self.targets.entry(target).or_default();
+        counts.io += io;
+        counts.recent_uses += 1;
+        self.has_recent_uses = true;
+    }
+
+    /// Adds the operations on each table and index to `totals`.
+    pub fn add_table_io_to(&self, totals: &mut TableIoCounts) {
+        for (target, counts) in &self.targets {
+            *totals.entry(*target).or_default() += counts.io;
+        }
+    }
+
+    /// Adds the uses of tables since the last call to `totals`.
+    pub fn take_recent_uses(&mut self, totals: &mut RecentUses) {
+        if !std::mem::take(&mut self.has_recent_uses) {
+            return;
+        }
+        for (target, counts) in self.targets.iter_mut().filter(|(_, counts)| counts.recent_uses > 0) {
+            *totals.entry(target.table).or_default() += std::mem::take(&mut counts.recent_uses);
+        }
     }
 
     /// Records in `execution` the sorted rows and temporary tables that were counted since the last call.
@@ -210,6 +244,10 @@ mod tests {
         counters.collect(&stage);
         let reads = [Counter::HandlerReadRndNext, Counter::HandlerReadKey, Counter::HandlerReadNext];
         assert_eq!(reads.map(|counter| counters[counter]), [10, 1, 2]);
-        assert_eq!(counters.table_io[&index].fetches, 3);
+        assert_eq!(counters.targets[&index].io.fetches, 3);
+        let mut uses = RecentUses::new();
+        counters.take_recent_uses(&mut uses);
+        counters.take_recent_uses(&mut uses);
+        assert_eq!(uses, RecentUses::from([(1, 2)]));
     }
 }

@@ -45,7 +45,7 @@ async fn stop_clients(clients: Vec<JoinHandle<Result<()>>>) -> Result<()> {
 }
 
 /// Returns the store of the leader of each of a table's regions.
-fn leaders(cluster: &Cluster, table: &str) -> Result<Vec<String>> {
+pub(super) fn leaders(cluster: &Cluster, table: &str) -> Result<Vec<String>> {
     let regions = cluster.ctl(&["region", "table", table])?;
     let stores = regions.lines().skip(1).filter_map(|line| line.split('\t').nth(4)?.rsplit('@').next());
     Ok(stores.map(str::to_owned).collect())

@@ -1,6 +1,7 @@
 //! Process startup, the PD group, region scheduling and reads across stores.
 
 mod ctl;
+mod homes;
 mod load;
 mod nodes;
 mod pd_group;

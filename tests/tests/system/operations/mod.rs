@@ -23,7 +23,7 @@ mod name_case;
 mod old_releases;
 mod port_fuzz;
 mod preferred_node;
-mod readiness;
+pub(crate) mod readiness;
 mod recover;
 mod recycle_bin;
 mod releases;

@@ -31,7 +31,7 @@ const HANDOVER: Duration = Duration::from_secs(2);
 const CLIENTS: u64 = 3;
 const OUT_OF_DATE: u16 = 8027;
 
-pub(super) fn http_status(port: u16, path: &str) -> Result<u16> {
+pub(crate) fn http_status(port: u16, path: &str) -> Result<u16> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     let mut response = String::new();
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;

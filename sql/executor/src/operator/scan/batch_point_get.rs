@@ -19,6 +19,7 @@ use super::row_batch::BatchDecoder;
 use super::row_fetch::{RowFetch, RowSlot};
 use super::{io_counts, partitions, point_get};
 use crate::operator::{ExecContext, RowStream};
+use crate::partition_use;
 
 pub(crate) fn open(get: &BatchPointGet, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let get = get.clone();
@@ -61,11 +62,12 @@ async fn row_slots(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> R
     let mut slots = Vec::with_capacity(get.keys.len());
     let mut entries = Vec::new();
     let mut seen = HashSet::new();
-    for key in &get.keys {
+    for (number, key) in get.keys.iter().enumerate() {
         let logical_table = &get.access.table;
         let Some(values) = point_get::key_values(logical_table, key, ctx)? else { continue };
         let columns = point_get::key_columns(logical_table, key);
         let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { continue };
+        partition_use::note(logical_table, table.id, number, &ctx.eval);
         let encoded = match &key.index {
             None => handle_of_values(table, &values)?.map(|handle| row_key(table.id, &handle)),
             Some(index) => unique_key(table, index, &values)?,

@@ -26,6 +26,7 @@ use super::stored_row::StoredRow;
 use super::{io_counts, key_ranges, locking, partitions};
 use crate::context::batch_of_row;
 use crate::operator::{ExecContext, RowStream};
+use crate::partition_use;
 
 /// Returns whether [`read`] can execute a point get. It keeps every lock that it takes, so a row that must be
 /// released if it fails the filter needs the locking reader.
@@ -68,6 +69,7 @@ pub(crate) async fn fetch(
     let columns = key_columns(&get.access.table, &get.key);
     let Some(table) = partitions::physical_table(&get.access, columns, &values)? else { return Ok(None) };
     io_counts::count_keys(&get.access.table, std::slice::from_ref(&get.key), &ctx.eval);
+    partition_use::note(&get.access.table, table.id, 0, &ctx.eval);
     let txn = &ctx.statement.txn;
     let mode = match txn.effective_lock(get.access.lock) {
         Some(clause) => {

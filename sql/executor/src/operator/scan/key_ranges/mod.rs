@@ -24,6 +24,7 @@ use self::position::{ValuePosition, locate_value};
 pub(crate) use self::spatial::SpatialSearch;
 use super::partitions;
 use crate::operator::scan::io_counts;
+use crate::partition_use;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::range::{AccessConditions, RangeExpr, RangeOp};
@@ -130,12 +131,13 @@ fn in_partitions(
         }
     }
     let mut partition_ranges = VecDeque::with_capacity(ranges.len());
-    for index in indexes {
+    for (position, index) in indexes.into_iter().enumerate() {
         let id = access
             .table
             .partitioning
             .as_ref()
             .map_or(access.table.id, |partitioning| partitioning.at(index).id);
+        partition_use::note(&access.table, id, position, eval);
         for (number, range) in ranges.iter().enumerate() {
             let candidate = candidates.get(number).and_then(Option::as_ref);
             if candidate.is_none_or(|candidate| candidate.contains(index)) {

@@ -18,6 +18,7 @@ use rutile_types::scan::PREFIX_LEN;
 use crate::operator::ExecContext;
 use crate::operator::scan::full_text::SearchResult;
 use crate::operator::scan::{io_counts, key_ranges, partitions, point_get};
+use crate::partition_use;
 
 /// Length of the index id that follows the table prefix, and of an integer handle.
 const ID_LEN: usize = 8;
@@ -79,10 +80,11 @@ pub(super) fn for_keys(
 ) -> Result<VecDeque<Search>> {
     io_counts::count_keys(&access.table, keys, &ctx.eval);
     let mut searches = Vec::with_capacity(keys.len());
-    for key in keys {
+    for (number, key) in keys.iter().enumerate() {
         let Some(values) = point_get::key_values(&access.table, key, ctx)? else { continue };
         let columns = point_get::key_columns(&access.table, key);
         let Some(table) = partitions::physical_table(access, columns, &values)? else { continue };
+        partition_use::note(&access.table, table.id, number, &ctx.eval);
         let encoded = match &key.index {
             None => handle_of_values(table, &values)?.map(|handle| row_key(table.id, &handle)),
             Some(index) => unique_key(table, index, &values)?,

@@ -1,15 +1,16 @@
-//! The preferred node: the one node to which clients should connect, and on which the leader-affinity
-//! scheduler gathers all leaders, so that its requests are function calls instead of network round trips.
+//! The preferred node: the one node to which the clients of the whole cluster should connect, so that their
+//! requests are function calls instead of network round trips. The [locality scheduler](super::locality) gathers
+//! leaders there.
 //!
 //! A cluster of nodes always has a preferred node, so that a load balancer can ask for it at any time. The
-//! choice is a replicated [`Preference`], which [`Affinity::decide`] changes for these reasons only:
+//! choice is a replicated [`Preference`], which [`PreferredNode::decide`] changes for these reasons only:
 //!
 //! | Reason | Delay |
 //! |---|---|
 //! | The node is stopping | None |
 //! | The node has not reported that it is ready | `SILENCE_MS` |
 //! | On request: another node is checked by the load balancer, has a better disk, or is in the preferred zone | `PROBATION_MS` |
-//! | Otherwise: another node has most of the clients | `CONFIRM_MS` and `CONFIRM_STATEMENTS`, and once in `COOLDOWN_MS` |
+//! | Otherwise: another node has most of the clients | Until its [dominance](super::demand) is confirmed, and once in `COOLDOWN_MS` |
 //!
 //! The preference only routes clients and leaders. Neither isolation nor durability depends on it.
 
@@ -17,14 +18,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_proto::ids::StoreId;
-use rutile_proto::metapb::{Peer, PeerRole};
 use serde::{Deserialize, Serialize};
 
 use super::config::{LEADER_AFFINITY, ScheduleConfig};
-use super::placement::isolation;
-use super::proposal::{Goal, OperatorKind, Proposal};
-use super::view::{ClusterView, LeaderPreferences, StoreHealth, StoreView};
-use crate::cluster::region_tree::RegionInfo;
+use super::demand::{CONFIRM_MS, COOLDOWN_MS, Demand, Threshold, Usage};
+use super::view::{ClusterView, StoreHealth};
 
 /// Time for which a node relies on its copy of the preference, from when it sent its last successful
 /// heartbeat.
@@ -33,24 +31,14 @@ pub const LEASE_MS: u64 = 3_000;
 /// then.
 const SILENCE_MS: u64 = LEASE_MS + 500;
 /// Age up to which a report describes its node.
-const REPORT_TTL_MS: u64 = 2_000;
+pub(super) const REPORT_TTL_MS: u64 = 2_000;
 /// Time for which a node must have been ready to replace a failed one. After an outage of all nodes, the
 /// preferred one thus keeps its role even if it is not the first to report.
 const STEADY_MS: u64 = 2_000;
 /// Time for which a better node must have been available to replace a working one.
 const PROBATION_MS: u64 = 10_000;
-/// Statements per second, on all nodes together, below which the cluster counts as idle.
-const RATE_MIN: u64 = 10;
-/// Time for which a load must last before the leaders follow it. A pause of this length ends it.
-const CONFIRM_MS: u64 = 5_000;
-/// Statements that it must also have run, because a move pauses all clients, and saves a light load little.
-const CONFIRM_STATEMENTS: u64 = 500;
-const COOLDOWN_MS: u64 = 30_000;
-/// Time of load on other nodes, less that of load on the preferred node, after which the leaders are balanced
-/// again.
-const CONTESTED_MS_MAX: u64 = 10_000;
-/// Time without load after which the leaders are balanced again.
-const IDLE_MS_MAX: u64 = 60_000;
+/// A lighter load leaves the cluster idle.
+const THRESHOLD: Threshold = Threshold { rate_min: 10, pause_ms: CONFIRM_MS };
 
 /// Whether the leaders are gathered on the preferred node, and why.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,10 +47,11 @@ pub enum Gathering {
     /// The leaders are balanced over all nodes.
     #[default]
     Off,
-    /// The node runs most statements. It leads the regions of which it has a replica.
+    /// The node runs most statements. It leads the regions of which it has a replica, unless they
+    /// belong to a placement group.
     ForLoad,
-    /// A load balancer asks for the preferred node, or there is a preferred zone. Replicas move to the node
-    /// too.
+    /// A load balancer asks for the preferred node, or there is a preferred zone. It leads all regions, and
+    /// replicas move to it too.
     OnRequest,
 }
 
@@ -132,12 +121,24 @@ impl Candidate {
     }
 }
 
-/// An uninterrupted period in which one node has had most of the clients.
+/// The requests of the preferred node to the schedulers.
 #[derive(Clone, Copy, Debug, Default)]
-struct Dominance {
-    store: StoreId,
-    duration_ms: u64,
-    statements: u64,
+pub struct LeaderPreferences {
+    /// The store on which the leaders are gathered, if they are.
+    pub store: Option<StoreId>,
+    /// The preferred node is ready to receive leaders.
+    pub is_ready: bool,
+    /// Whether all regions should get a replica on it, whatever their groups.
+    pub moves_replicas: bool,
+}
+
+/// The nodes to which clients can be sent, by store.
+#[derive(Clone, Debug, Default)]
+pub struct NodeAvailability {
+    /// Those that may keep their clients.
+    pub working: BTreeSet<StoreId>,
+    /// Those of them that have been ready for long enough to get new ones.
+    pub steady: BTreeSet<StoreId>,
 }
 
 /// The recent reports of one node.
@@ -168,30 +169,22 @@ impl History {
 
 /// One PD leader's observations of the nodes. It counts everything from the start of its term.
 #[derive(Debug)]
-pub struct Affinity {
+pub struct PreferredNode {
     nodes: BTreeMap<StoreId, History>,
     started_at_ms: u64,
-    observed_at_ms: u64,
-    /// When the cluster was last not idle.
-    active_at_ms: u64,
-    busiest: Option<Dominance>,
-    /// See `CONTESTED_MS_MAX`.
-    contested_ms: u64,
+    demand: Demand,
     /// Since when there has been a better node than the preferred one.
     outranked_since_ms: Option<u64>,
 }
 
-impl Affinity {
+impl PreferredNode {
     /// Creates the state of a PD leader whose term begins at `now_ms`.
     #[must_use]
     pub fn new(now_ms: u64) -> Self {
-        Affinity {
+        PreferredNode {
             nodes: BTreeMap::new(),
             started_at_ms: now_ms,
-            observed_at_ms: now_ms,
-            active_at_ms: now_ms,
-            busiest: None,
-            contested_ms: 0,
+            demand: Demand::new(now_ms),
             outranked_since_ms: None,
         }
     }
@@ -214,6 +207,23 @@ impl Affinity {
         ready_for_ms.is_some_and(|ready_for_ms| ready_for_ms >= duration_ms)
     }
 
+    /// Returns whether a node is stopping, or has not reported its readiness for so long that its lease has ended.
+    fn is_gone(&self, store: StoreId, now_ms: u64) -> bool {
+        let node = self.nodes.get(&store);
+        node.is_some_and(|node| node.report.is_stopping)
+            || now_ms >= node.map_or(0, |node| node.ready_at_ms).max(self.started_at_ms) + SILENCE_MS
+    }
+
+    /// Returns which of the nodes whose stores are up can serve clients.
+    #[must_use]
+    pub fn availability(&self, candidates: &[Candidate], now_ms: u64) -> NodeAvailability {
+        let usable = candidates.iter().filter(|node| node.has_good_disk && !self.is_gone(node.store, now_ms));
+        let working: BTreeSet<StoreId> = usable.map(|node| node.store).collect();
+        let steady =
+            working.iter().copied().filter(|store| self.is_ready_for(*store, STEADY_MS, now_ms)).collect();
+        NodeAvailability { working, steady }
+    }
+
     /// Returns what the schedulers should do about `preference`.
     #[must_use]
     pub fn leader_preferences(&self, preference: Preference, now_ms: u64) -> LeaderPreferences {
@@ -234,7 +244,7 @@ impl Affinity {
         config: &ScheduleConfig,
         now_ms: u64,
     ) -> Preference {
-        self.observe_load(current.store, now_ms);
+        self.demand.observe(&self.usages(now_ms), current.store, THRESHOLD, now_ms);
         let is_enabled = config.is_enabled(LEADER_AFFINITY);
         let has_good_disk =
             |store: StoreId| candidates.iter().any(|other| other.store == store && other.has_good_disk);
@@ -250,81 +260,45 @@ impl Affinity {
         };
         if let Some(store) = self.successor(current.store, wanted == Gathering::OnRequest, candidates, now_ms)
         {
-            self.contested_ms = 0;
+            self.demand.on_move();
             // Unless they ask, the clients of the previous node may go anywhere.
             let gathering = if gathering == Gathering::OnRequest { gathering } else { Gathering::Off };
             return choose(store, gathering, None);
         }
-        // Past load must not bring the preference back to a node that has failed meanwhile.
         let may_follow = is_enabled
-            && self.active_at_ms == now_ms
             && gathering != Gathering::OnRequest
             && current.followed_at_ms.is_none_or(|at_ms| at_ms.abs_diff(now_ms) >= COOLDOWN_MS);
         if may_follow
-            && let Some(Dominance { store, duration_ms, statements }) = self.busiest
-            && duration_ms >= CONFIRM_MS
-            && statements >= CONFIRM_STATEMENTS
+            && let Some(dominance) =
+                self.demand.current_dominance().filter(|dominance| dominance.is_confirmed())
+            && let store = dominance.store
             && (store != current.store || gathering == Gathering::Off)
             && self.is_ready_for(store, STEADY_MS, now_ms)
             && has_good_disk(store)
         {
-            self.contested_ms = 0;
+            self.demand.on_move();
             return choose(store, Gathering::ForLoad, Some(now_ms));
         }
         Preference { gathering, ..current }
     }
 
-    /// Applies the latest statement rates to the time since the previous call.
-    fn observe_load(&mut self, preferred: StoreId, now_ms: u64) {
-        let previous_ms = std::mem::replace(&mut self.observed_at_ms, now_ms);
-        let elapsed_ms = now_ms.saturating_sub(previous_ms).min(1000);
+    /// Returns the latest load of each node that still reports.
+    fn usages(&self, now_ms: u64) -> Vec<(StoreId, Usage)> {
+        let usage =
+            |NodeReport { statement_rate, busy_connections, .. }| Usage { statement_rate, busy_connections };
         let reporting = self.nodes.iter().filter(|(_, node)| node.is_current(now_ms));
-        let reports: Vec<(StoreId, NodeReport)> =
-            reporting.map(|(store, node)| (*store, node.report)).collect();
-        let total = reports.iter().map(|(_, report)| report.statement_rate).fold(0, u64::saturating_add);
-        if total < RATE_MIN {
-            if now_ms >= self.active_at_ms + CONFIRM_MS {
-                self.busiest = None;
-            }
-            return;
-        }
-        self.active_at_ms = now_ms;
-        // A client that waits for each answer is many times faster on the node that has the leaders. Judged
-        // by statement rates alone, evenly spread clients would therefore seem to be concentrated on that
-        // node.
-        let connections =
-            reports.iter().map(|(_, report)| report.busy_connections).fold(0, u64::saturating_add);
-        let busiest = reports.iter().find(|(_, report)| {
-            report.statement_rate >= total - total / 4 && report.busy_connections >= connections.div_ceil(2)
-        });
-        let previous = self.busiest;
-        self.busiest = busiest.map(|&(store, report)| {
-            let earlier = previous.filter(|earlier| earlier.store == store).unwrap_or_default();
-            let added = report.statement_rate.saturating_mul(elapsed_ms) / 1000;
-            let statements = earlier.statements.saturating_add(added);
-            Dominance { store, duration_ms: earlier.duration_ms + elapsed_ms, statements }
-        });
-        self.contested_ms = if self.has_clients(preferred) {
-            self.contested_ms.saturating_sub(elapsed_ms)
-        } else {
-            (self.contested_ms + elapsed_ms).min(CONTESTED_MS_MAX)
-        };
-    }
-
-    fn has_clients(&self, store: StoreId) -> bool {
-        self.busiest.is_some_and(|busiest| busiest.store == store)
+        reporting.map(|(store, node)| (*store, usage(node.report))).collect()
     }
 
     /// Returns whether the leaders should be gathered, short of beginning to follow a load.
     fn gathering(&self, current: Gathering, config: &ScheduleConfig, now_ms: u64) -> Gathering {
         let is_requested =
             !config.preferred_zone.is_empty() || self.nodes.values().any(|node| node.is_watched(now_ms));
-        let has_load = self.contested_ms < CONTESTED_MS_MAX && now_ms < self.active_at_ms + IDLE_MS_MAX;
         match current {
             _ if is_requested => Gathering::OnRequest,
             // The nodes may not have found this leader yet.
             Gathering::OnRequest if now_ms < self.started_at_ms + PROBATION_MS => Gathering::OnRequest,
-            Gathering::OnRequest | Gathering::ForLoad if has_load => Gathering::ForLoad,
+            Gathering::OnRequest | Gathering::ForLoad if self.demand.holds_leaders() => Gathering::ForLoad,
             _ => Gathering::Off,
         }
     }
@@ -349,7 +323,7 @@ impl Affinity {
             let others = candidates.iter().copied().filter(|other| other.store != preferred);
             others.filter(|other| self.is_ready_for(other.store, ready_ms_min, now_ms)).max_by_key(|other| {
                 let merit = self.merit(other, now_ms);
-                let has_clients = self.has_clients(other.store);
+                let has_clients = self.demand.is_dominated_by(other.store);
                 (merit, other.is_caught_up, has_clients, other.pd_role, Reverse(other.store))
             })
         };
@@ -357,8 +331,7 @@ impl Affinity {
         if preferred == StoreId::UNSET || node.is_some_and(|node| node.report.is_stopping) {
             return best(STEADY_MS).or_else(|| best(0)).map(|best| best.store);
         }
-        let is_silent =
-            now_ms >= node.map_or(0, |node| node.ready_at_ms).max(self.started_at_ms) + SILENCE_MS;
+        let is_silent = self.is_gone(preferred, now_ms);
         let challenger = best(STEADY_MS)?;
         if let Some(incumbent) =
             candidates.iter().find(|candidate| candidate.store == preferred && !is_silent)
@@ -373,77 +346,6 @@ impl Affinity {
         }
         Some(challenger.store)
     }
-}
-
-/// Returns the preferred store if leaders and replicas should be moved to it now.
-fn target<'a>(view: &'a ClusterView<'_>) -> Option<&'a StoreView> {
-    let LeaderPreferences { store, is_ready, .. } = view.leader_preferences;
-    view.stores.get(&store?).filter(|store| is_ready && store.is_good_leader_target())
-}
-
-/// Proposes at most `count` leader transfers to the preferred store. `seed` selects the region at which the
-/// scan starts.
-#[must_use]
-pub fn gather_leaders(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal> {
-    let Some(target) = target(view) else { return Vec::new() };
-    let regions = view.regions_from(seed).filter(|region| {
-        let can_lead = |peer: &Peer| {
-            peer.store_id() == target.id && peer.role() == PeerRole::Voter && is_live(view, region, peer)
-        };
-        region.leader.is_some_and(|leader| leader.store_id() != target.id)
-            && view.is_idle(region)
-            && region.meta.peers.iter().any(can_lead)
-    });
-    regions.take(count).map(|region| Proposal::transfer_leader(region, target.id, LEADER_AFFINITY)).collect()
-}
-
-/// Proposes to move replicas to the preferred store, as far as it has room and its `store-limit` allows.
-#[must_use]
-pub fn gather_replicas(view: &ClusterView<'_>, seed: u64) -> Vec<Proposal> {
-    let mut proposals = Vec::new();
-    let Some(mut target) = target(view).filter(|_| view.leader_preferences.moves_replicas).cloned() else {
-        return proposals;
-    };
-    for region in view.regions_from(seed) {
-        if target.can_take_peer(region, view.config)
-            && let Some(voters) = voters_with(view, region, &target)
-        {
-            target.add_peer(region);
-            proposals.push(Proposal {
-                region_id: region.meta.id(),
-                reason: LEADER_AFFINITY,
-                kind: OperatorKind::Region,
-                goal: Goal::Place { voters, leader: Some(target.id) },
-            });
-        }
-    }
-    proposals
-}
-
-fn is_live(view: &ClusterView<'_>, region: &RegionInfo, peer: &Peer) -> bool {
-    region.is_responsive(peer.id())
-        && view.broken(peer).is_none()
-        && view.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Up)
-}
-
-/// Returns the stores of a region's voters after one of them has moved to `target`. The voters that stay must
-/// be live, and the replicas must not get closer to each other.
-fn voters_with(view: &ClusterView<'_>, region: &RegionInfo, target: &StoreView) -> Option<BTreeSet<StoreId>> {
-    let peers = &region.meta.peers;
-    let labels = &view.location_labels;
-    if !view.is_idle(region)
-        || peers.len() != view.target_replica_count()
-        || peers.iter().any(|peer| peer.store_id() == target.id || peer.role() != PeerRole::Voter)
-    {
-        return None;
-    }
-    let sources = view.stores_of(region).filter(|source| {
-        let remaining = || view.stores_of(region).filter(|store| store.id != source.id);
-        peers.iter().all(|peer| peer.store_id() == source.id || is_live(view, region, peer))
-            && isolation(labels, target, remaining()) >= isolation(labels, source, remaining())
-    });
-    let source = sources.max_by_key(|source| (source.weight, source.id))?.id;
-    Some(peers.iter().map(|peer| peer.store_id()).filter(|id| *id != source).chain([target.id]).collect())
 }
 
 #[cfg(test)]
@@ -462,7 +364,7 @@ mod tests {
 
     /// Nodes 1 to 3, of which the first is preferred.
     struct Cluster {
-        affinity: Affinity,
+        chooser: PreferredNode,
         preference: Preference,
         candidates: [Candidate; 3],
         config: ScheduleConfig,
@@ -482,7 +384,7 @@ mod tests {
             let preference = Preference::default();
             let config = ScheduleConfig::default();
             let mut cluster =
-                Cluster { affinity: Affinity::new(now_ms), preference, candidates, config, now_ms };
+                Cluster { chooser: PreferredNode::new(now_ms), preference, candidates, config, now_ms };
             assert_eq!(cluster.load(5, [0, 0, 0]), (1, Off));
             cluster
         }
@@ -493,11 +395,11 @@ mod tests {
                 self.now_ms += 1000;
                 for (store, report) in (1..).zip(reports) {
                     if let Some(report) = report {
-                        self.affinity.record(StoreId(store), report, self.now_ms);
+                        self.chooser.record(StoreId(store), report, self.now_ms);
                     }
                 }
                 self.preference =
-                    self.affinity.decide(self.preference, &self.candidates, &self.config, self.now_ms);
+                    self.chooser.decide(self.preference, &self.candidates, &self.config, self.now_ms);
             }
             (self.preference.store.get(), self.preference.gathering)
         }
@@ -507,7 +409,7 @@ mod tests {
         }
 
         fn replace_pd_leader(&mut self) {
-            self.affinity = Affinity::new(self.now_ms);
+            self.chooser = PreferredNode::new(self.now_ms);
         }
     }
 
@@ -517,7 +419,7 @@ mod tests {
         for rates in [[900, 1000, 1100], [0, 5, 0], [0, 700, 300]] {
             assert_eq!(cluster.load(100, rates), (1, Off));
         }
-        assert_eq!(cluster.affinity.leader_preferences(cluster.preference, cluster.now_ms).store, None);
+        assert_eq!(cluster.chooser.leader_preferences(cluster.preference, cluster.now_ms).store, None);
     }
 
     #[test]
