@@ -186,6 +186,14 @@ compare_transactions() {
   done
 }
 
+# split_tables PORT DATABASE: gives the rows and the indexes of each table regions of their own, as a large database has.
+split_tables() {
+  local table
+  for table in $(query "$1" "SHOW TABLES FROM $2"); do
+    query "$1" "SPLIT TABLE $2.$table BY (0)" >/dev/null
+  done
+}
+
 # run_on_clusters NAME: runs cluster/NAME.py, which starts its nodes with large/harness.py, and reports its figures.
 run_on_clusters() {
   local python=${RUTILE_VENV:-$HOME/.cache/rutile/venv}/bin/python fields

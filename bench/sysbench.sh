@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs sysbench on the Rutile playground, MariaDB and MySQL, and reports transactions per second. BENCH_NODES=3 compares
 # three `rutile start` nodes with three MariaDB Galera nodes, by default in fewer cases and with 10,000 rows.
-#   BENCH_SECONDS=4  BENCH_THREADS="1 16"  BENCH_CASES="…"  BENCH_TABLES=4  BENCH_ROWS=100000
+# The cases of BENCH_SPLIT_CASES then run again, with separate regions for the rows and the index of each table.
+#   BENCH_SPLIT_CASES="read_write write_only"  BENCH_SECONDS=4  BENCH_THREADS="1 16"  BENCH_CASES="…"  BENCH_TABLES=4  BENCH_ROWS=100000
 set -euo pipefail
 # shellcheck source=bench/lib.sh
 source "$(dirname "$0")/lib.sh"
@@ -67,3 +68,9 @@ fi
 
 note "$title: $tables tables of $rows rows, $seconds s per figure"
 compare_transactions "$title" "${BENCH_CASES:-$cases}" "${BENCH_THREADS:-1 16}"
+for port in "${rutile_ports[@]}"; do
+  split_tables "$port" sbtest
+  # The leaders return to the node that is used.
+  [ "$nodes" = 1 ] || seconds=10 measure "$port" read_write 4 >/dev/null
+done
+compare_transactions "$title, split" "${BENCH_SPLIT_CASES-read_write write_only}" "${BENCH_THREADS:-1 16}"

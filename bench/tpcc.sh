@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs TPC-C, as single statements and as stored procedures, on the Rutile playground, MariaDB and MySQL. Reports
-# transactions per second, and fails if Rutile violates a consistency condition afterwards.
+# transactions per second, also with regions for each table, and fails if Rutile violates a consistency condition afterwards.
 #   TPCC_WAREHOUSES=4  BENCH_SECONDS=10  BENCH_THREADS=16  BENCH_CASES="statements procedures"
 set -euo pipefail
 # shellcheck source=bench/lib.sh
@@ -33,6 +33,8 @@ sync
 
 note "TPC-C: $warehouses warehouses, $seconds s per figure"
 compare_transactions TPC-C "${BENCH_CASES:-statements procedures}" "${BENCH_THREADS:-16}"
+for port in "${rutile_ports[@]}"; do split_tables "$port" tpcc; done
+compare_transactions "TPC-C, split" "${BENCH_CASES:-statements procedures}" "${BENCH_THREADS:-16}"
 broken=""
 for port in "${rutile_ports[@]}"; do broken+=$(query "$port" "USE tpcc; $(cat "$here/consistency.sql")"); done
 for port in "${ports[@]}"; do query "$port" 'DROP DATABASE tpcc'; done

@@ -159,9 +159,9 @@ def timed(connection, *statements):
 class Server:
     """A process that speaks the MySQL protocol, and can be restarted."""
 
-    def __init__(self, command, directory, port, pd_port=None):
+    def __init__(self, command, directory, port, pd_port=None, status_port=None):
         self.command, self.directory, self.port = [str(word) for word in command], directory, port
-        self.pd_port = pd_port
+        self.pd_port, self.status_port = pd_port, status_port
         self.log = Path(f"{directory}.log")
         self.process = None
         self.peak_mib = 0
@@ -240,11 +240,11 @@ def show_status(nodes):
 
 
 @contextlib.contextmanager
-def cluster(run, count, directory=None):
+def cluster(run, count, directory=None, settings=""):
     """Yields running nodes with a database `large`. Afterwards, checks their peak memory and kills them."""
     directory = directory or run.work
     config, saved_ports = directory / "node.toml", directory / "ports.json"
-    config.write_text(f"[sql]\nbackup-dir = '{run.work}'\n")
+    config.write_text(f"[sql]\nbackup-dir = '{run.work}'\n{settings}")
     if not saved_ports.exists():
         saved_ports.write_text(json.dumps(free_ports(4 * count)))
     ports = json.loads(saved_ports.read_text())
@@ -256,7 +256,7 @@ def cluster(run, count, directory=None):
         command = [run.binary, "start", "--config", config, "--data-dir", data]
         command += ["--join", ",".join(members)] if count > 1 else []
         command += ["--pd-port", pd, "--sql-port", sql, "--kv-port", kv, "--status-port", status]
-        nodes.append(Server(command + ["--memory-limit", f"{MEMORY_MIB}MiB"], data, sql, pd))
+        nodes.append(Server(command + ["--memory-limit", f"{MEMORY_MIB}MiB"], data, sql, pd, status))
 
     try:
         for node in nodes:
