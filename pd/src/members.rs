@@ -112,7 +112,7 @@ impl Members {
 
     /// Returns whether a release before 0.5.0 was the last to use a data directory. It only reads.
     ///
-    /// Later releases keep a copy of each of the two [state files](state_file). The loss of one copy is
+    /// Later releases keep a copy of each of the two state files. The loss of one copy is
     /// merely damage.
     #[must_use]
     pub fn is_from_old_release(dir: &Path) -> bool {

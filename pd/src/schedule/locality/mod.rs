@@ -12,7 +12,7 @@
 //! | The [load] of the stores is uneven | Groups or regions move; a group that overloads a store is spread | `balance-hot-region` |
 //! | Nodes differ in their numbers of homes | Homes move among the stores of their groups | `balance-leader` |
 //! | Stores differ in the size of their data | Groups exchange a follower | `balance-region` |
-//! | A group is [too large](survey) for a node | It is spread | |
+//! | A group is too large for a node | It is spread | |
 //!
 //! While `leader-affinity` is paused, regions are placed as if there were no groups.
 //!

@@ -1,6 +1,6 @@
 //! The AUTO_INCREMENT counters of the cluster. One elected SQL server, the *counter leader*, keeps them in
 //! memory and stores an upper *bound* for each ahead of use. The other servers send it their requests in
-//! batches. Counters that are assigned to different [seats] have different leaders.
+//! batches. Counters that are assigned to different [seats](Seat) have different leaders.
 //!
 //! Invariants:
 //!

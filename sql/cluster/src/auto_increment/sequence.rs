@@ -1,6 +1,6 @@
 //! The stored upper bounds of each table's AUTO_INCREMENT values and hidden row ids, under
 //! `m ‖ auto ‖ table_id (8 B) ‖ kind [‖ epoch (4 B)]`. A bound never falls below a value that was issued. The
-//! suffix `s` makes the key of a counter's [seat](super::seats).
+//! suffix `s` makes the key of a counter's [seat](super::Seat).
 
 use bytes::Bytes;
 use rutile_error::{Error, Result};
