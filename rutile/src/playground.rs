@@ -169,6 +169,9 @@ impl Playground {
         pd.serve(ports.pd.listen()?).await?;
         release::follow_member(&data_dir, &pd.service());
         let stores = start_stores(&config, &data_dir, &pd, ports.kv).await?;
+        for store in &stores {
+            release::enable_formats_when_stamped(&data_dir, store.raft().engine());
+        }
         let client = local_client(&pd, &stores)?;
         let sql_config = rutile_engine::config::Config {
             backup_dir: config.sql.backup_dir.clone().or_else(|| Some("/".into())),

@@ -142,6 +142,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     };
     let store = store.map_err(|error| store_error(&error))?;
     release::follow_endpoints(&data_dir, endpoints.clone());
+    release::enable_formats_when_stamped(&data_dir, store.raft().engine());
     let address = store.serve_grpc(port.listen()?).map_err(|error| store_error(&error))?;
     if let Some(status) = status {
         store.serve_status(ports::register(status)?).map_err(|error| store_error(&error))?;

@@ -10,15 +10,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rutile_kv_engine::Engine;
 use rutile_net::http;
 use rutile_pd::PdService;
 use rutile_pd::members::Members;
 use rutile_proto::release::Release;
+use tokio::task::JoinHandle;
 
 use crate::error::{Error, Result};
 
 const STAMP_FILE: &str = "RELEASE";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The first release that reads the journal of the engine's lock buffer.
+const HAS_LOCK_BUFFER: Release = Release(0, 6, 0);
 
 fn read_stamp(dir: &Path) -> Release {
     let text = std::fs::read_to_string(dir.join(STAMP_FILE)).unwrap_or_default();
@@ -83,6 +87,20 @@ pub(crate) fn follow_endpoints(dir: &Path, endpoints: Vec<String>) {
     tokio::spawn(keep_stamped(dir.to_owned(), move || ask_pd(endpoints.clone())));
 }
 
+/// Lets a store's engine use the formats that release 0.5 lacks, as soon as the stamp of `dir` allows them.
+pub(crate) fn enable_formats_when_stamped(dir: &Path, engine: &Engine) -> JoinHandle<()> {
+    let dir = dir.to_owned();
+    let engine = engine.downgrade();
+    tokio::spawn(async move {
+        while read_stamp(&dir) < HAS_LOCK_BUFFER {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        if let Some(engine) = engine.upgrade() {
+            engine.enable_lock_buffer();
+        }
+    })
+}
+
 async fn ask_pd(endpoints: Vec<String>) -> Option<Release> {
     for endpoint in endpoints {
         if let Ok(cluster) = http::call(&endpoint, "GET", "/pd/api/v1/cluster", None).await {
@@ -100,5 +118,39 @@ pub(crate) async fn outdated(pd: Arc<PdService>) -> Error {
             return error.into();
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_kv_engine::Cf;
+    use rutile_kv_engine::config::EngineConfig;
+
+    use super::*;
+
+    /// Sets and removes a lock. Returns whether release 0.5 would have found it in the files meanwhile.
+    fn writes_locks_in_the_old_format(engine: &Engine) -> bool {
+        let mut batch = engine.batch();
+        batch.put(Cf::Lock, b"zkey", b"lock");
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+        let is_found = engine.get_flushed(Cf::Lock, b"zkey").unwrap().is_some();
+        let mut batch = engine.batch();
+        batch.delete(Cf::Lock, b"zkey");
+        engine.write(batch).unwrap();
+        is_found
+    }
+
+    #[tokio::test]
+    async fn lock_buffer_waits_for_the_stamp() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(&dir.path().join("db"), &EngineConfig::default()).unwrap();
+        let task = enable_formats_when_stamped(dir.path(), &engine);
+        tokio::task::yield_now().await;
+        assert!(writes_locks_in_the_old_format(&engine));
+
+        write_stamp(dir.path(), HAS_LOCK_BUFFER).unwrap();
+        task.await.unwrap();
+        assert!(!writes_locks_in_the_old_format(&engine));
     }
 }

@@ -11,6 +11,7 @@
 //! request could break the invariant, or the check is expensive, it is checked with
 //! [`test_assert!`](crate::test_assert).
 
+use std::cell::Cell;
 use std::sync::LazyLock;
 
 /// Evaluates to whether this process runs the unit tests or simulations of one of the store's crates.
@@ -41,6 +42,28 @@ pub fn is_unit_test_executable() -> bool {
         path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"rutile_kv_"))
     });
     *IS_UNIT_TEST
+}
+
+/// A bug that a test injects into the engine, to verify that the test or the simulation detects it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EngineBug {
+    /// A lock that replaces a stored one goes into the lock buffer, so that its removal uncovers the old lock.
+    BufferOverStoredLock,
+    /// The lock buffer is empty after a restart, although the apply states cover its locks.
+    IgnoreLockJournal,
+}
+
+thread_local! {
+    static INJECTED_BUG: Cell<Option<EngineBug>> = const { Cell::new(None) };
+}
+
+/// Injects a bug into the engines that this thread uses, or removes it. It has an effect only in unit tests.
+pub fn inject(bug: Option<EngineBug>) {
+    INJECTED_BUG.set(bug);
+}
+
+pub(crate) fn is_injected(bug: EngineBug) -> bool {
+    INJECTED_BUG.get() == Some(bug)
 }
 
 #[cfg(test)]

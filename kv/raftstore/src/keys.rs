@@ -14,7 +14,7 @@ const SNAPSHOT_EPOCH: u8 = 0x04;
 const ENDED_SPAN: u8 = 0x05;
 /// Lower bound of all per-region records.
 pub const REGIONS_MIN: &[u8] = &[LOCAL_PREFIX];
-/// Upper bound of all per-region records.
+/// Upper bound of all per-region records. The engine uses the keys with this prefix.
 pub const REGIONS_MAX: &[u8] = &[LOCAL_PREFIX + 1];
 
 /// Key of the store's identity, which ties the engine's data to its Raft logs.

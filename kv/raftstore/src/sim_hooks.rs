@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::Entry;
 use rutile_kv_engine::in_unit_tests;
+use rutile_kv_engine::unit_tests::{self, EngineBug};
 use rutile_proto::ids::RegionId;
 
 /// A bug that a test injects to verify that the simulation detects it.
@@ -27,6 +28,8 @@ pub enum Bug {
     OverwriteDecidedLock,
     /// An entry takes the commit records of decided locks along without latching their keys.
     CarryWithoutLatch,
+    /// A bug of the storage engine.
+    Engine(EngineBug),
 }
 
 /// The panic payload that unwinds a step when its store crashes.
@@ -84,6 +87,7 @@ pub fn is_injected(bug: Bug) -> bool {
 /// Injects a bug into the running simulation, or removes it.
 pub fn inject(bug: Option<Bug>) {
     INJECTED_BUG.set(bug);
+    unit_tests::inject(if let Some(Bug::Engine(bug)) = bug { Some(bug) } else { None });
 }
 
 /// Checks that all peers apply the same entry at each index.
@@ -118,7 +122,7 @@ pub fn begin(bug: Option<Bug>) {
     CRASH_POINTS_PASSED.set(0);
     LAST_ID.set(0);
     CRASH_AT.set(None);
-    INJECTED_BUG.set(bug);
+    inject(bug);
     APPLIED.set(Some(AppliedLog::new()));
     CHECKSUMS.set(BTreeMap::new());
 }
@@ -126,6 +130,6 @@ pub fn begin(bug: Option<Bug>) {
 /// Disables the hooks, because other tests may run on this thread.
 pub fn end() {
     CRASH_AT.set(None);
-    INJECTED_BUG.set(None);
+    inject(None);
     APPLIED.set(None);
 }

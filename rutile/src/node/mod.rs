@@ -130,6 +130,7 @@ impl Node {
             return Ok(None);
         };
         let store = store?;
+        release::enable_formats_when_stamped(&config.data_dir, store.raft().engine());
         heartbeat.store_id = store.store_id();
         let sql_state = Arc::clone(&heartbeat.sql);
         let heartbeats = runtime.spawn(supervisor::task("node-heartbeats", heartbeat.run()));

@@ -336,7 +336,7 @@ mod tests {
             assert_eq!(scan(iter(start.clone(), end.clone()), EngineIterator::seek_to_last, prev), backward);
             assert_eq!(snapshot.get(Cf::Default, &start).is_err(), (7..11).contains(&low));
             assert_eq!(
-                snapshot.first_key(Cf::Default, &start, end, 99).unwrap() == FirstKey::Unknown,
+                snapshot.first_key(Cf::Default, &start, &end, 99).unwrap() == FirstKey::Unknown,
                 is_lost
             );
             assert!(snapshot.get(Cf::Lock, &start).is_ok());

@@ -10,6 +10,7 @@ pub(crate) mod compaction_filter;
 mod compaction_space;
 pub(crate) mod gaps;
 mod key_timestamps;
+pub(crate) mod lock_buffer;
 mod manifest;
 pub(crate) mod recent_versions;
 pub(crate) mod reclaim;
@@ -37,6 +38,7 @@ use self::compaction_filter::GcFilterFactory;
 use self::compaction_space::CompactionSpace;
 use self::gaps::{GapChange, Gaps};
 use self::key_timestamps::KeyTimestamps;
+use self::lock_buffer::{BatchLocks, LockBuffer};
 use self::recent_versions::IngestedFiles;
 use self::reclaim::{DataRange, DeletedRanges};
 use self::snapshot::LatestSnapshot;
@@ -93,6 +95,7 @@ pub(super) struct Inner {
     compaction_space: CompactionSpace,
     deleted: DeletedRanges,
     gaps: Gaps,
+    lock_buffer: LockBuffer,
     latest_snapshot: LatestSnapshot,
     _block_cache: Arc<BlockCache>,
     dir: PathBuf,
@@ -194,6 +197,7 @@ impl Engine {
             compaction_space,
             deleted: DeletedRanges::default(),
             gaps: Gaps::default(),
+            lock_buffer: LockBuffer::default(),
             latest_snapshot: LatestSnapshot::default(),
             _block_cache: BlockCache::register(&cache, config),
             dir: dir.to_owned(),
@@ -207,6 +211,7 @@ impl Engine {
         };
         let engine = Self { inner: Arc::new(inner) };
         engine.load_gaps()?;
+        engine.load_lock_buffer()?;
         Ok(engine)
     }
 
@@ -268,11 +273,15 @@ impl Engine {
     ///
     /// Fails on corruption or an I/O error, which also marks the engine as failed.
     pub fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
+        if cf == Cf::Lock {
+            return self.snapshot().get_ignoring_gaps(cf, key);
+        }
         let value = self.inner.db.get_cf(self.inner.handle(cf), key);
         value.map(|v| v.map(Bytes::from)).map_err(|e| self.inner.read_failed(e))
     }
 
-    /// Returns the persisted value of a key, as it would be after a crash at this moment.
+    /// Returns the persisted value of a key, as it would be after a crash at this moment. It does not find
+    /// buffered locks.
     ///
     /// # Errors
     ///
@@ -296,6 +305,7 @@ impl Engine {
         WriteBatch {
             inner: Arc::clone(&self.inner),
             batch: rocksdb::WriteBatch::with_capacity_bytes(bytes),
+            locks: BatchLocks::default(),
             deleted: Vec::new(),
             gap_changes: Vec::new(),
         }
@@ -311,6 +321,11 @@ impl Engine {
             return self.write_with_gaps(batch);
         }
         disable_perf_counters();
+        self.write_through_lock_buffer(batch)
+    }
+
+    /// Writes the part of a batch that is meant for RocksDB.
+    fn write_to_rocksdb(&self, batch: WriteBatch) -> Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.inner.db.write_opt(batch.batch, &options).map_err(|e| self.inner.halt(e))?;
@@ -455,6 +470,7 @@ impl Engine {
 pub struct WriteBatch {
     inner: Arc<Inner>,
     batch: rocksdb::WriteBatch,
+    locks: BatchLocks,
     deleted: Vec<DataRange>,
     gap_changes: Vec<GapChange>,
 }
@@ -462,6 +478,9 @@ pub struct WriteBatch {
 impl WriteBatch {
     /// Sets a key.
     pub fn put(&mut self, cf: Cf, key: &[u8], value: &[u8]) {
+        if cf == Cf::Lock {
+            return self.change_lock(key, Some(value));
+        }
         if cf == Cf::Write {
             self.inner.key_timestamps.record(key);
         }
@@ -470,11 +489,17 @@ impl WriteBatch {
 
     /// Removes a key.
     pub fn delete(&mut self, cf: Cf, key: &[u8]) {
+        if cf == Cf::Lock {
+            return self.change_lock(key, None);
+        }
         self.batch.delete_cf(self.inner.handle(cf), key);
     }
 
     /// Removes the keys of `[start, end)`, and ends the gaps there.
     pub fn delete_range(&mut self, cf: Cf, start: &[u8], end: &[u8]) {
+        if cf == Cf::Lock {
+            self.bypass_lock_buffer();
+        }
         self.batch.delete_range_cf(self.inner.handle(cf), start, end);
         if self.inner.gaps.current().is_some() {
             self.gap_changes.push(GapChange::Remove(DataGap {
@@ -496,13 +521,13 @@ impl WriteBatch {
     /// Returns whether the batch is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.batch.is_empty()
+        self.batch.is_empty() && self.locks.size_bytes() == 0
     }
 
     /// Returns the encoded size of the batch.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
-        self.batch.size_in_bytes()
+        self.batch.size_in_bytes() + self.locks.size_bytes()
     }
 }
 

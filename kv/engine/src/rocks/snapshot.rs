@@ -10,6 +10,7 @@
 #![allow(unsafe_code)]
 
 use std::ffi::c_char;
+use std::ops::Bound::{Included, Unbounded};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use rocksdb::{
 };
 
 use super::gaps::{self, GapCheck, Move};
+use super::lock_buffer::{BufferCursor, BufferedLocks, EngineIterator};
 use super::{Inner, blocking_reads};
 use crate::{Cf, DataGap, Engine, Error, Result, in_unit_tests};
 
@@ -78,6 +80,8 @@ pub struct EngineSnapshot {
     // Fields drop in order, so the snapshot is dropped before the database it borrows from.
     snapshot: Arc<RawSnapshot>,
     pub(super) inner: Arc<Inner>,
+    /// The locks that were in the [lock buffer](super::lock_buffer) at the moment of `snapshot`.
+    buffered_locks: BufferedLocks,
     /// The gaps, if there are any.
     pub(super) gaps: Option<Arc<[DataGap]>>,
 }
@@ -91,8 +95,9 @@ impl EngineSnapshot {
         // snapshot is dropped before `inner`, and the extended borrow is used only through structs of this
         // type.
         let db: &'static DB = unsafe { &*std::ptr::from_ref::<DB>(&inner.db) };
-        let snapshot = inner.latest_snapshot.share_or_take(db);
-        Self { snapshot, inner, gaps }
+        let (snapshot, buffered_locks) =
+            inner.lock_buffer.pair_with(&inner, || inner.latest_snapshot.share_or_take(db));
+        Self { snapshot, inner, buffered_locks, gaps }
     }
 
     /// Returns a gap of a column family that overlaps `[start, end)`.
@@ -107,6 +112,15 @@ impl EngineSnapshot {
         {
             return Err(self.inner.gaps.lost(gap));
         }
+        self.get_ignoring_gaps(cf, key)
+    }
+
+    pub(super) fn get_ignoring_gaps(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
+        if cf == Cf::Lock
+            && let Some(lock) = self.buffered_locks.get(key)
+        {
+            return Ok(Some(lock.value.clone()));
+        }
         let handle = self.inner.handle(cf);
         let read = |is_cache_only| self.snapshot.get_pinned_cf_opt(handle, key, read_options(is_cache_only));
         let value = match read(blocking_reads::is_detecting()) {
@@ -119,13 +133,27 @@ impl EngineSnapshot {
 
     /// Returns the first key in `[lower, upper)`, unless about `tombstones_max` or more deleted entries
     /// precede it.
-    pub fn first_key(&self, cf: Cf, lower: &[u8], upper: Vec<u8>, tombstones_max: u64) -> Result<FirstKey> {
-        if self.gap_in(cf, lower, &upper).is_some() {
+    pub fn first_key(&self, cf: Cf, lower: &[u8], upper: &[u8], tombstones_max: u64) -> Result<FirstKey> {
+        if self.gap_in(cf, lower, upper).is_some() {
             return Ok(FirstKey::Unknown);
         }
+        if cf == Cf::Lock
+            && let Some((buffered, _)) =
+                self.buffered_locks.range::<[u8], _>((Included(lower), Unbounded)).next()
+            && buffered[..] < upper[..]
+        {
+            return Ok(match self.first_stored_key(cf, lower, buffered, tombstones_max)? {
+                FirstKey::Absent => FirstKey::Found(buffered.to_vec()),
+                stored => stored,
+            });
+        }
+        self.first_stored_key(cf, lower, upper, tombstones_max)
+    }
+
+    fn first_stored_key(&self, cf: Cf, lower: &[u8], upper: &[u8], tombstones_max: u64) -> Result<FirstKey> {
         let seek = |is_cache_only: bool| {
             let mut options = read_options(is_cache_only);
-            options.set_iterate_upper_bound(upper.clone());
+            options.set_iterate_upper_bound(upper);
             options.set_total_order_seek(true);
             options.set_max_skippable_internal_keys(tombstones_max);
             let mut cursor = self.snapshot.raw_iterator_cf_opt(self.inner.handle(cf), options);
@@ -191,11 +219,13 @@ impl EngineSnapshot {
         let cache_only = blocking_reads::is_detecting()
             .then(|| Box::new(CacheOnly { cf, options: options.clone(), previous_key: Vec::new() }));
         let gaps = self.gaps.as_deref().and_then(|gaps| GapCheck::new(gaps, cf, &options));
+        let buffered = if cf == Cf::Lock { BufferCursor::new(&self.buffered_locks, &options) } else { None };
         let raw = self.raw_iter(cf, options, cache_only.is_some());
-        EngineIterator { pair: None, raw, cache_only, gaps, snapshot: Arc::clone(self) }
+        let stored = StoredIterator { pair: None, raw, cache_only, gaps, snapshot: Arc::clone(self) };
+        EngineIterator::new(stored, buffered)
     }
 
-    /// Creates the iterator of an [`EngineIterator`] that holds this snapshot.
+    /// Creates the iterator of a [`StoredIterator`] that holds this snapshot.
     fn raw_iter(&self, cf: Cf, options: IterOptions, is_cache_only: bool) -> RawIterator {
         let mut read_options = read_options(is_cache_only);
         if !options.lower.is_empty() {
@@ -208,7 +238,7 @@ impl EngineSnapshot {
         read_options.set_prefix_same_as_start(options.prefix_seek);
         read_options.fill_cache(!options.skip_cache);
         let raw = self.snapshot.raw_iterator_cf_opt(self.inner.handle(cf), read_options);
-        // SAFETY: the iterator borrows from the database behind `self.inner`; `EngineIterator` holds this
+        // SAFETY: the iterator borrows from the database behind `self.inner`; `StoredIterator` holds this
         // snapshot (and with it the database) and drops the raw iterator first.
         unsafe { std::mem::transmute::<DBRawIteratorWithThreadMode<'_, DB>, RawIterator>(raw) }
     }
@@ -233,8 +263,8 @@ struct CacheOnly {
     previous_key: Vec<u8>,
 }
 
-/// A cursor over one column family of an [`EngineSnapshot`]. It is invalid until the first seek.
-pub struct EngineIterator {
+/// A cursor over the keys that RocksDB has in one column family. Its methods are those of [`EngineIterator`].
+pub(super) struct StoredIterator {
     /// The current key and value, cached until `raw` moves because each access takes several calls into
     /// RocksDB.
     pair: Option<(&'static [u8], &'static [u8])>,
@@ -247,61 +277,49 @@ pub struct EngineIterator {
     snapshot: Arc<EngineSnapshot>,
 }
 
-impl EngineIterator {
-    /// Seeks to the first key at or after `key`. Returns whether there is one.
-    pub fn seek(&mut self, key: &[u8]) -> Result<bool> {
+impl StoredIterator {
+    pub(super) fn seek(&mut self, key: &[u8]) -> Result<bool> {
         self.seek_with(|raw| raw.seek(key))?;
         self.check_gaps(Move::Seek(key))
     }
 
-    /// Seeks to the last key at or before `key`. Returns whether there is one.
-    pub fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool> {
+    pub(super) fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool> {
         self.seek_with(|raw| raw.seek_for_prev(key))?;
         self.check_gaps(Move::SeekForPrev(key))
     }
 
-    /// Seeks to the first key within the bounds. Returns whether there is one.
-    pub fn seek_to_first(&mut self) -> Result<bool> {
+    pub(super) fn seek_to_first(&mut self) -> Result<bool> {
         self.seek_with(RawIterator::seek_to_first)?;
         self.check_gaps(Move::Seek(&[]))
     }
 
-    /// Seeks to the last key within the bounds. Returns whether there is one.
-    pub fn seek_to_last(&mut self) -> Result<bool> {
+    pub(super) fn seek_to_last(&mut self) -> Result<bool> {
         self.seek_with(RawIterator::seek_to_last)?;
         self.check_gaps(Move::SeekToLast)
     }
 
-    /// Moves to the next key and returns whether there is one. The cursor must be valid.
-    pub fn next(&mut self) -> Result<bool> {
+    pub(super) fn next(&mut self) -> Result<bool> {
         self.step_with(RawIterator::next, |raw, key| raw.seek(key))?;
         self.check_gaps(Move::Next)
     }
 
-    /// Moves to the previous key and returns whether there is one. The cursor must be valid.
-    pub fn prev(&mut self) -> Result<bool> {
+    pub(super) fn prev(&mut self) -> Result<bool> {
         self.step_with(RawIterator::prev, |raw, key| raw.seek_for_prev(key))?;
         self.check_gaps(Move::Prev)
     }
 
-    /// Returns whether the cursor is on a key.
-    #[must_use]
     #[inline]
-    pub fn valid(&self) -> bool {
+    pub(super) fn valid(&self) -> bool {
         self.pair.is_some()
     }
 
-    /// Returns the current key, or an empty slice if the cursor is invalid.
-    #[must_use]
     #[inline]
-    pub fn key(&self) -> &[u8] {
+    pub(super) fn key(&self) -> &[u8] {
         self.pair.unwrap_or_default().0
     }
 
-    /// Returns the current value, or an empty slice if the cursor is invalid.
-    #[must_use]
     #[inline]
-    pub fn value(&self) -> &[u8] {
+    pub(super) fn value(&self) -> &[u8] {
         self.pair.unwrap_or_default().1
     }
 

@@ -184,7 +184,7 @@ impl RegionSnapshot {
     pub fn first_key(&self, cf: Cf, lower: &[u8], tombstones_max: u64) -> Result<FirstKey> {
         let (lower, upper) = self.clamp(lower, &[]);
         let mut first =
-            self.snapshot.first_key(cf, &key::data_key(lower), key::data_end_key(upper), tombstones_max)?;
+            self.snapshot.first_key(cf, &key::data_key(lower), &key::data_end_key(upper), tombstones_max)?;
         if let FirstKey::Found(data_key) = &mut first {
             data_key.remove(0);
         }

@@ -37,6 +37,7 @@ pub async fn start_node(dir: &Path, pd: &MemoryPd, configure: impl Fn(&mut Confi
     config.raft.tick = ReadableDuration::ms(30);
     configure(&mut config);
     let node = StoreNode::start(config, Arc::new(pd.clone())).await.unwrap();
+    node.raft().engine().enable_lock_buffer();
     node.serve_grpc(listener).unwrap();
     node
 }
