@@ -6,12 +6,13 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use prost::Message as _;
 use rutile_kv_engine::{Cf, IterOptions};
 use rutile_kv_raftstore::apply::conf_change::is_joint;
 use rutile_kv_raftstore::messages::HashTask;
 use rutile_kv_raftstore::worker::region;
-use rutile_kv_raftstore::{RaftKv, keys, sim_hooks};
+use rutile_kv_raftstore::{RaftKv, RegionSnapshot, keys, sim_hooks};
 use rutile_linear::is_linearizable;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::raft_serverpb::{PeerState, RegionLocalState};
@@ -58,7 +59,7 @@ impl World {
             ));
         }
         let mut regions = Vec::new();
-        let mut start = bytes::Bytes::new();
+        let mut start = Bytes::new();
         loop {
             let Some((i, region)) = self.leader(&start) else {
                 return Err(format!("{start:?} has no leader"));
@@ -106,6 +107,41 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Describes a region whose replicas have applied the same entries but hold different locks, if there is one.
+    pub(super) fn find_different_locks(&self) -> Option<String> {
+        for i in self.running() {
+            for handle in self.store(i)?.ctx.registry.all() {
+                let region = Arc::clone(&handle.delegate().region);
+                if self.check_members_agree(i, &region).is_err() {
+                    continue;
+                }
+                let locks: Vec<_> =
+                    region.peers.iter().map(|peer| self.locks(peer.store_id(), &region)).collect();
+                if locks.windows(2).any(|pair| pair[0] != pair[1]) {
+                    return Some(format!(
+                        "the replicas of region {} have different locks: {locks:?}",
+                        region.id()
+                    ));
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the keys and values of a store's locks in a region.
+    fn locks(&self, store_id: StoreId, region: &Arc<metapb::Region>) -> Vec<(Bytes, Bytes)> {
+        let live = self.nodes[self.index_of(store_id)].live.as_ref().expect("the store is running");
+        let snapshot = RegionSnapshot::new(Arc::new(live.engine.snapshot()), Arc::clone(region), 0);
+        let mut iter = snapshot.iter(Cf::Lock, IterOptions::default());
+        let mut locks = Vec::new();
+        let mut valid = iter.seek_to_first().expect("the engine can be read");
+        while valid {
+            locks.push((Bytes::copy_from_slice(iter.key()), Bytes::copy_from_slice(iter.value())));
+            valid = iter.next().expect("the engine can be read");
+        }
+        locks
     }
 
     /// Describes the regions of all stores, for failure messages.

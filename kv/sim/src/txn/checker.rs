@@ -56,6 +56,8 @@ pub(super) enum AnomalyKind {
     Undetermined,
     /// A prepared transaction could not be committed or rolled back.
     StuckBranch,
+    /// Two replicas have different locks after applying the same entries.
+    DifferentLocks,
     /// An error or a panic that the faults do not explain.
     UnexpectedError,
 }

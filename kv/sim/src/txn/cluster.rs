@@ -114,7 +114,11 @@ pub(super) struct Cluster {
 
 /// Runs the workload under faults and checks its history.
 pub(super) fn run(seed: u64, mix: FaultMix, bug: Option<Bug>) -> Report {
-    let mut cluster = Cluster::new(seed, mix, bug);
+    run_workload(&mut Cluster::new(seed, mix, bug), mix)
+}
+
+/// Like [`run`], on a cluster that has just been created.
+pub(super) fn run_workload(cluster: &mut Cluster, mix: FaultMix) -> Report {
     cluster.clients = (0..CLIENTS).map(|index| cluster.start_client(index, None)).collect();
     // A change feed raises `max_ts` and resolves locks, which can hide bugs.
     if cluster.world.rng.random_bool(0.3) {
@@ -376,7 +380,8 @@ impl Cluster {
                 self.world.degrade_network();
                 self.heal_at = self.heal_at.min(until);
             }
-            60..63 => self.world.crash(store, duration),
+            60..62 => self.world.crash(store, duration),
+            62 => self.world.flush_and_crash(store, duration),
             63..68 => sim_hooks::crash_in(Some(self.world.rng.random_range(1..60))),
             68..75 => self.world.nodes[store].paused_until = until,
             75..83 => self.clients[client].paused_until = until,
@@ -423,6 +428,8 @@ impl Cluster {
             }
         }
         self.has_foreign_clients = false;
+        // The final reads would resolve a lock that only the leader has.
+        let different_locks = self.world.find_different_locks();
         let state = self.with_session(|mut session| async move {
             xa::recover(&session).await;
             let rows = session.fork(OBSERVER_ID).read_final_state().await?;
@@ -452,6 +459,9 @@ impl Cluster {
                 anomalies.push(Anomaly { kind: AnomalyKind::UnexpectedError, message });
             }
         }
+        let different_locks = different_locks.or_else(|| self.world.find_different_locks());
+        anomalies
+            .extend(different_locks.map(|message| Anomaly { kind: AnomalyKind::DifferentLocks, message }));
         anomalies.sort_by_key(|anomaly| anomaly.kind);
         (history, anomalies)
     }

@@ -70,6 +70,8 @@ pub(super) enum EventKind {
     Transfer,
     /// The store that leads the region of a row crashes and restarts.
     Restart,
+    /// All stores flush their memtables, crash and restart, so that no lock is restored from a Raft log.
+    Blackout,
     /// A region splits at a row.
     Split,
     /// A split at a row enters the log just ahead of the request's write, which then fails. It is not
@@ -88,7 +90,7 @@ pub(super) enum EventKind {
     Writers,
 }
 
-const EVENT_NAMES: [(EventKind, &str); 17] = [
+const EVENT_NAMES: [(EventKind, &str); 18] = [
     (EventKind::Kill, "kill"),
     (EventKind::Pause, "pause"),
     (EventKind::Stall, "stall"),
@@ -99,6 +101,7 @@ const EVENT_NAMES: [(EventKind, &str); 17] = [
     (EventKind::Elect, "elect"),
     (EventKind::Transfer, "transfer"),
     (EventKind::Restart, "restart"),
+    (EventKind::Blackout, "blackout"),
     (EventKind::Split, "split"),
     (EventKind::RacingSplit, "racing-split"),
     (EventKind::MergeLeft, "merge-left"),
@@ -191,8 +194,8 @@ pub(super) struct Step {
 /// Returns the faults that are possible at one of the steps.
 pub(super) fn faults_at(steps: &[Step], step: u8) -> Vec<Event> {
     use EventKind::{
-        Elect, Kill, Late, LoseRequest, LoseResponse, MergeLeft, MergeRight, Pause, PdFailover, Restart,
-        Split, Stall, Transfer,
+        Blackout, Elect, Kill, Late, LoseRequest, LoseResponse, MergeLeft, MergeRight, Pause, PdFailover,
+        Restart, Split, Stall, Transfer,
     };
     let Step { request, boundaries, .. } = &steps[usize::from(step)];
     let mut faults = Vec::new();
@@ -209,6 +212,7 @@ pub(super) fn faults_at(steps: &[Step], step: u8) -> Vec<Event> {
     for earlier in (0..usize::from(step)).filter(|earlier| steps[*earlier].changes_locks) {
         add(&[Late], Some(earlier));
     }
+    add(&[Blackout], None);
     add(&[Elect, Transfer, Restart], Some(0));
     for row in INITIAL_ROWS {
         if boundaries.contains(&row) {
@@ -434,11 +438,13 @@ impl Runner {
             (EventKind::Restart, _) => {
                 let leader = self.leader(argument);
                 self.cluster.world.crash(leader, 20 * MS);
-                self.cluster
-                    .run_until("the store has restarted", |cluster| cluster.world.store(leader).is_some());
-                for row in [0].into_iter().chain(INITIAL_ROWS) {
-                    self.leader(row);
+                self.wait_for_restarts();
+            }
+            (EventKind::Blackout, _) => {
+                for store in 0..STORES {
+                    self.cluster.world.flush_and_crash(store, 20 * MS);
                 }
+                self.wait_for_restarts();
             }
             (EventKind::Split, _) => self.split(argument),
             (EventKind::RacingSplit, _) => self.cluster.world.split_at(&pd_key(argument)),
@@ -454,6 +460,15 @@ impl Runner {
                 xa::recover(&session).await;
                 run_rivals(session, vec![&path.programs[..1]]).await;
             }),
+        }
+    }
+
+    /// Waits until all stores run and all regions have leaders.
+    fn wait_for_restarts(&mut self) {
+        self.cluster
+            .run_until("the stores have restarted", |cluster| cluster.world.running().len() == STORES);
+        for row in [0].into_iter().chain(INITIAL_ROWS) {
+            self.leader(row);
         }
     }
 

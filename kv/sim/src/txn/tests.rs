@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use rutile_client::LockWait;
+use rutile_kv_engine::unit_tests::EngineBug;
 use rutile_kv_engine::{Cf, IterOptions};
 use rutile_kv_raftstore::sim_hooks;
 use rutile_proto::key::{data_key, txn_pd_key};
 
 use super::checker::{Anomaly, AnomalyKind};
-use super::cluster::{ClientOptions, ClientProcess, Cluster, FaultMix, Report, STORES, run};
+use super::cluster::{ClientOptions, ClientProcess, Cluster, FaultMix, Report, STORES, run, run_workload};
 use super::outcomes::read_records;
 use super::paths::Action::{Insert, Write};
 use super::paths::{Action, Kind, Program};
@@ -224,6 +225,37 @@ fn detects_write_that_replaces_a_decided_lock() {
     assert_store_bug_is_detected(sim_hooks::Bug::OverwriteDecidedLock, |runner| {
         runner.run(&schedule).anomalies
     });
+}
+
+#[test]
+#[cfg_attr(not(test_build), ignore = "needs the test build")]
+fn detects_buffered_locks_that_a_restart_loses() {
+    // The commit has been acknowledged, and none of its records is written.
+    let steps = Runner::new(None).run(&"async:".parse().unwrap()).steps;
+    let commit = steps.iter().position(|step| step.request == Some("kv_commit")).unwrap();
+    let schedule: Schedule = format!("async:{commit}=blackout,{commit}=kill").parse().unwrap();
+    assert_store_bug_is_detected(sim_hooks::Bug::Engine(EngineBug::IgnoreLockJournal), |runner| {
+        // The bug must also show in what the clients have seen.
+        let mut anomalies = runner.run(&schedule).anomalies;
+        anomalies.retain(|anomaly| anomaly.kind != AnomalyKind::DifferentLocks);
+        anomalies
+    });
+}
+
+/// A lock must be rewritten after it has left the buffer, which needs other writes in between.
+#[test]
+#[cfg_attr(not(test_build), ignore = "needs the test build")]
+fn detects_buffered_lock_that_covers_a_stored_one() {
+    let anomalies = |seed, bug| {
+        let mut cluster = Cluster::new(seed, FaultMix::RegionChanges, None);
+        sim_hooks::inject(bug);
+        run_workload(&mut cluster, FaultMix::RegionChanges).anomalies
+    };
+    let bug = sim_hooks::Bug::Engine(EngineBug::BufferOverStoredLock);
+    let detect = |seed: u64| Some((seed, anomalies(seed, Some(bug)).into_iter().next()?));
+    let (seed, anomaly) = seeds("1-100").into_iter().find_map(detect).expect("the bug is detected");
+    println!("{bug:?} is detected with seed {seed} as {:?}: {}", anomaly.kind, anomaly.message);
+    assert!(anomalies(seed, None).is_empty());
 }
 
 /// The entry that carries the record must be built while the next prewrite of the key is being replicated. Two

@@ -257,6 +257,7 @@ impl World {
         let log = log.unwrap_or_else(|e| panic!("the logs of store {id} do not open: {e}"));
         let engine = Engine::open(&dir.join("db"), &self.config.engine);
         let engine = engine.unwrap_or_else(|e| panic!("store {id} does not open: {e}"));
+        engine.enable_lock_buffer();
         let options = StoreOptions {
             store_id: id,
             config: node.raft_config.clone(),
@@ -329,6 +330,14 @@ impl World {
                 live.router.store_unreachable(id);
             }
         }
+    }
+
+    /// Like [`World::crash`], just after a flush, so that the store applies no entry again when it restarts.
+    pub(super) fn flush_and_crash(&mut self, i: usize, downtime: u64) {
+        if let Some(live) = &self.nodes[i].live {
+            live.engine.flush().expect("the engine can be flushed");
+        }
+        self.crash(i, downtime);
     }
 
     pub(super) fn store(&self, i: usize) -> Option<&Arc<RaftStore>> {
