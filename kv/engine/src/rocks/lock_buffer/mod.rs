@@ -13,9 +13,7 @@
 //! | After a crash, the buffer has the locks of exactly the batches that were flushed | The [journal], which is written with each batch |
 //!
 //! A large batch bypasses the buffer, after moving all buffered locks to the column family. So does a batch
-//! that deletes a range of locks.
-//!
-//! Two threads must not write the same key at the same time. Each region has one apply thread, so they never do.
+//! that deletes a range of locks. Each checkpoint of the journal moves the old locks there.
 
 mod iterator;
 mod journal;
@@ -31,7 +29,7 @@ use rocksdb::Snapshot;
 
 pub(super) use self::iterator::BufferCursor;
 pub use self::iterator::EngineIterator;
-use self::journal::{LockChange, Record};
+use self::journal::{Journal, LockChange, Slot};
 use super::Inner;
 use crate::unit_tests::{EngineBug, is_injected};
 use crate::{Cf, Engine, Result, WriteBatch, in_unit_tests};
@@ -45,11 +43,20 @@ fn batch_size_bytes_max() -> usize {
 /// The size that a lock change has for [`batch_size_bytes_max`] in addition to its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 64;
 
+/// If the keys and values of the buffered locks are larger than this at a checkpoint, all are stored. The buffer
+/// can grow to about three times this size before the next checkpoint.
+const CHECKPOINT_SIZE_BYTES_MAX: usize = 1 << 20;
+
+/// Returns the age, in journal records, from which a checkpoint stores a lock.
+fn lock_age_max() -> u64 {
+    if in_unit_tests!() { 6 } else { 512 }
+}
+
 /// A lock in the buffer.
 #[derive(Clone, Debug)]
 pub(super) struct BufferedLock {
     pub(super) value: Bytes,
-    /// The number of the journal record that holds the lock.
+    /// The number of the journal record that has set the lock.
     record_number: u64,
 }
 
@@ -70,6 +77,7 @@ struct WriteInProgress {
     /// The locks after the batch.
     locks: BufferedLocks,
     record_number: u64,
+    slot: Slot,
     /// A sequence number of RocksDB that precedes the batch.
     earlier_sequence: u64,
 }
@@ -81,8 +89,8 @@ pub(super) struct LockBuffer {
     published: RwLock<Published>,
     /// Counts the changes of `published`. It rises while that is locked.
     generation: AtomicU64,
-    /// The number of the last journal record. A writer holds this lock until its batch is visible.
-    last_record_number: Mutex<u64>,
+    /// Every batch that changes a lock holds this until it is visible.
+    journal: Mutex<Journal>,
 }
 
 impl LockBuffer {
@@ -105,7 +113,7 @@ impl LockBuffer {
                 return (snapshot, published.locks);
             }
             // The later sequence number may also be that of a batch without lock changes.
-            match journal::has_record(inner, &snapshot, write.record_number) {
+            match write.slot.has_record(inner, &snapshot, write.record_number) {
                 Ok(true) => return (snapshot, write.locks),
                 Ok(false) => return (snapshot, published.locks),
                 // No read is needed once the write has ended.
@@ -187,46 +195,68 @@ impl WriteBatch {
 /// One atomic change of the buffer and of RocksDB, while it is being built.
 struct BufferWrite {
     batch: WriteBatch,
+    /// The contents of the buffer after this write.
     locks: BufferedLocks,
-    record: Record,
+    record_number: u64,
+    buffer_changes: Vec<LockChange>,
+    /// Whether a lookup in the column family has failed.
+    has_failed_lookup: bool,
 }
 
 impl BufferWrite {
+    fn new(batch: WriteBatch, journal: &Journal) -> Self {
+        let locks = batch.inner.lock_buffer.locks();
+        let record_number = journal.next_number();
+        BufferWrite { batch, locks, record_number, buffer_changes: Vec::new(), has_failed_lookup: false }
+    }
+
     /// Makes a change in the buffer, or else in the column family if the key's lock is there.
     fn apply(&mut self, change: LockChange) {
         let belongs_in_buffer = self.locks.contains_key(&change.key)
             || (change.value.is_some() && !self.may_be_stored(&change.key));
         if belongs_in_buffer {
-            self.change_buffer(change);
+            replay(&mut self.locks, &change, self.record_number);
+            self.buffer_changes.push(change);
         } else {
             self.batch.change_stored_lock(&change.key, change.value.as_deref());
         }
     }
 
-    /// Returns whether the column family may have a lock on a key. It ignores the changes of this batch, which
-    /// add no key to the column family before [`BufferWrite::store_locks`].
-    fn may_be_stored(&self, key: &[u8]) -> bool {
+    /// Returns whether the column family may have a lock on a key, or may get one from an earlier change of this
+    /// batch. Without a failed lookup, those changes only replace locks that it has.
+    fn may_be_stored(&mut self, key: &[u8]) -> bool {
         if in_unit_tests!() && is_injected(EngineBug::BufferOverStoredLock) {
             return false;
         }
         let inner = &self.batch.inner;
-        // A damaged file must not keep the replica from applying its log.
-        !matches!(inner.db.get_pinned_cf(inner.handle(Cf::Lock), key), Ok(None))
-    }
-
-    fn change_buffer(&mut self, change: LockChange) {
-        replay(&mut self.locks, &change, self.record.number);
-        self.record.changes.push(change);
-    }
-
-    /// Moves the locks of the records up to `record_number` from the buffer to the column family.
-    fn store_locks(&mut self, record_number: u64) {
-        for (key, lock) in &self.locks.clone() {
-            if lock.record_number <= record_number {
-                self.batch.change_stored_lock(key, Some(&lock.value));
-                self.change_buffer(LockChange { key: key.clone(), value: None });
+        match inner.db.get_pinned_cf(inner.handle(Cf::Lock), key) {
+            Ok(stored) => stored.is_some() || self.has_failed_lookup,
+            // A damaged file must not keep the replica from applying its log.
+            Err(_) => {
+                self.has_failed_lookup = true;
+                true
             }
         }
+    }
+
+    /// Returns the age from which the next checkpoint stores a lock.
+    fn age_to_store(&self) -> u64 {
+        let size_bytes: usize = self.locks.iter().map(|(key, lock)| key.len() + lock.value.len()).sum();
+        if size_bytes > CHECKPOINT_SIZE_BYTES_MAX { 0 } else { lock_age_max() }
+    }
+
+    /// Moves the locks of at least the given age to the column family, and returns the others.
+    fn store_locks(&mut self, age: u64) -> Vec<LockChange> {
+        let mut remaining = Vec::new();
+        for (key, lock) in &self.locks.clone() {
+            if self.record_number - lock.record_number >= age {
+                self.batch.change_stored_lock(key, Some(&lock.value));
+                self.locks.remove_mut(key);
+            } else {
+                remaining.push(LockChange { key: key.clone(), value: Some(lock.value.clone()) });
+            }
+        }
+        remaining
     }
 }
 
@@ -251,62 +281,76 @@ impl Engine {
 
     /// Restores the buffer from the journal, when the engine is opened.
     pub(super) fn load_lock_buffer(&self) -> Result<()> {
-        let buffer = &self.inner.lock_buffer;
-        let mut locks = BufferedLocks::default();
-        for record in journal::read(self)? {
-            if !(in_unit_tests!() && is_injected(EngineBug::IgnoreLockJournal)) {
-                for change in &record.changes {
-                    replay(&mut locks, change, record.number);
-                }
-            }
-            *buffer.last_record_number.lock() = record.number;
+        let (journal, mut records) = Journal::read(self)?;
+        if in_unit_tests!() && is_injected(EngineBug::IgnoreLockJournal) {
+            records.clear();
         }
-        buffer.publish(locks, None);
+        let mut locks = BufferedLocks::default();
+        for record in records {
+            for change in &record.changes {
+                replay(&mut locks, change, record.number);
+            }
+        }
+        *self.inner.lock_buffer.journal.lock() = journal;
+        self.inner.lock_buffer.publish(locks, None);
         Ok(())
     }
 
     /// Writes a batch, whose lock changes go to the buffer if they can.
     pub(super) fn write_through_lock_buffer(&self, mut batch: WriteBatch) -> Result<()> {
         let BatchLocks { changes, bypasses_buffer, .. } = std::mem::take(&mut batch.locks);
-        if !changes.is_empty() {
-            return self.change_lock_buffer(batch, |write| {
-                for change in changes {
-                    write.apply(change);
-                }
-            });
+        if changes.is_empty() && !bypasses_buffer {
+            return self.write_to_rocksdb(batch);
         }
-        if bypasses_buffer && !self.inner.lock_buffer.locks().is_empty() {
-            self.change_lock_buffer(self.batch(), |write| write.store_locks(u64::MAX))?;
+        let mut journal = self.inner.lock_buffer.journal.lock();
+        if bypasses_buffer {
+            if !self.inner.lock_buffer.locks().is_empty() {
+                let emptying = BufferWrite::new(self.batch(), &journal);
+                self.write_with_record(emptying, &mut journal, Some(0))?;
+            }
+            return self.write_to_rocksdb(batch);
         }
-        self.write_to_rocksdb(batch)
-    }
-
-    /// Writes a batch together with the changes that `change` makes to the buffer.
-    fn change_lock_buffer(&self, batch: WriteBatch, change: impl FnOnce(&mut BufferWrite)) -> Result<()> {
-        let buffer = &self.inner.lock_buffer;
-        let mut last_record_number = buffer.last_record_number.lock();
-        let record_number = *last_record_number + 1;
-        let old_locks = buffer.locks();
-        let record = Record { number: record_number, changes: Vec::new() };
-        let mut write = BufferWrite { batch, locks: old_locks.clone(), record };
-        change(&mut write);
-        if write.record.changes.is_empty() {
-            drop(last_record_number);
+        let mut write = BufferWrite::new(batch, &journal);
+        for change in changes {
+            write.apply(change);
+        }
+        if write.buffer_changes.is_empty() {
             return self.write_to_rocksdb(write.batch);
         }
-        if let Some(expiring) = journal::expiring_records(record_number) {
-            write.store_locks(expiring);
-        }
+        let age_to_store = journal.needs_checkpoint().then(|| write.age_to_store());
+        self.write_with_record(write, &mut journal, age_to_store)
+    }
 
-        let BufferWrite { mut batch, locks, record } = write;
-        journal::append(&mut batch, &record);
-        let earlier_sequence = self.inner.db.latest_sequence_number();
-        let in_progress = WriteInProgress { locks: locks.clone(), record_number, earlier_sequence };
+    /// Writes a change of the buffer with its journal record. With `age_to_store`, that record is a checkpoint,
+    /// and the locks of at least this age are stored.
+    fn write_with_record(
+        &self,
+        mut write: BufferWrite,
+        journal: &mut Journal,
+        age_to_store: Option<u64>,
+    ) -> Result<()> {
+        let mut new_journal = journal.clone();
+        let slot = match age_to_store {
+            Some(age) => {
+                let remaining = write.store_locks(age);
+                new_journal.append_checkpoint(&mut write.batch, remaining)
+            }
+            None => new_journal.append_changes(&mut write.batch, write.buffer_changes),
+        };
+
+        let buffer = &self.inner.lock_buffer;
+        let old_locks = buffer.locks();
+        let in_progress = WriteInProgress {
+            locks: write.locks.clone(),
+            record_number: write.record_number,
+            slot,
+            earlier_sequence: self.inner.db.latest_sequence_number(),
+        };
         buffer.publish(old_locks.clone(), Some(in_progress));
-        let written = self.write_to_rocksdb(batch);
+        let written = self.write_to_rocksdb(write.batch);
         if written.is_ok() {
-            *last_record_number = record_number;
-            buffer.publish(locks, None);
+            *journal = new_journal;
+            buffer.publish(write.locks, None);
         } else {
             buffer.publish(old_locks, None);
         }

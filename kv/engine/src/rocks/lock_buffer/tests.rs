@@ -166,6 +166,29 @@ fn only_long_lived_locks_reach_the_column_family() {
     assert_eq!(engine.property(Cf::Lock, rocksdb::properties::NUM_ENTRIES_ACTIVE_MEM_TABLE), 1);
 }
 
+/// Many small records fill many slots, and then large records fill few.
+#[test]
+fn journal_keeps_few_released_locks() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    for value_len in [0, 800] {
+        for number in 0..100 {
+            let mut batch = engine.batch();
+            batch.put(Cf::Lock, &key_of(number + 1), &vec![0; value_len]);
+            batch.delete(Cf::Lock, &key_of(number));
+            engine.write(batch).unwrap();
+        }
+    }
+    let mut cursor = Arc::new(engine.snapshot()).iter(Cf::Raft, IterOptions::default());
+    let mut sizes = Vec::new();
+    cursor.seek_to_first().unwrap();
+    while cursor.valid() {
+        sizes.push(cursor.value().len());
+        cursor.next().unwrap();
+    }
+    assert!(sizes.len() <= 4, "{sizes:?}");
+}
+
 #[test]
 fn nothing_is_journaled_until_the_buffer_is_enabled() {
     let dir = tempfile::tempdir().unwrap();
@@ -175,7 +198,7 @@ fn nothing_is_journaled_until_the_buffer_is_enabled() {
     engine.write(batch).unwrap();
     engine.flush().unwrap();
     assert!(engine.get_flushed(Cf::Lock, b"zk").unwrap().is_some());
-    assert!(journal::read(&engine).unwrap().is_empty());
+    assert!(Journal::read(&engine).unwrap().1.is_empty());
 }
 
 /// Takes the steps of a write one by one, which concurrent threads would interleave with a reader only by chance.
@@ -187,8 +210,10 @@ fn snapshot_has_the_locks_of_a_write_in_progress_once_it_has_its_record() {
     let change = LockChange { key: Bytes::from_static(b"zk"), value: Some(Bytes::new()) };
     let mut locks = BufferedLocks::default();
     replay(&mut locks, &change, 1);
+    let mut batch = engine.batch();
+    let slot = Journal::default().append_checkpoint(&mut batch, vec![change]);
     let earlier_sequence = engine.inner.db.latest_sequence_number();
-    let write = WriteInProgress { locks, record_number: 1, earlier_sequence };
+    let write = WriteInProgress { locks, record_number: 1, slot, earlier_sequence };
     engine.inner.lock_buffer.publish(BufferedLocks::default(), Some(write));
     assert!(!has_lock());
 
@@ -197,8 +222,6 @@ fn snapshot_has_the_locks_of_a_write_in_progress_once_it_has_its_record() {
     engine.write(other_batch).unwrap();
     assert!(!has_lock());
 
-    let mut batch = engine.batch();
-    journal::append(&mut batch, &Record { number: 1, changes: vec![change] });
     engine.write(batch).unwrap();
     assert!(has_lock());
 }
