@@ -175,6 +175,10 @@ impl Roster {
         NodeRecord::get(&self.store.read(), id)
     }
 
+    pub fn knows_own_node(&self) -> bool {
+        self.node(self.members.raft_id()).is_some()
+    }
+
     /// Returns the PD addresses of the nodes that have not been removed, as far as this member knows them.
     pub fn node_addresses(&self) -> Vec<String> {
         self.nodes().into_iter().filter(|node| !node.is_removed).map(|node| node.address).collect()

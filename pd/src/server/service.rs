@@ -151,6 +151,12 @@ impl PdService {
         self.roster.node_addresses()
     }
 
+    /// Returns whether this member has received its own node's record, and thus those of all earlier nodes.
+    #[must_use]
+    pub fn knows_own_node(&self) -> bool {
+        self.roster.knows_own_node()
+    }
+
     /// Sends this node's heartbeat to the leader, through any member if necessary. `addresses` are further
     /// nodes to try.
     ///

@@ -119,6 +119,12 @@ impl Node {
             return Ok(None);
         };
         admitted?;
+        // A node that does not know the others could not bypass a broken link to the leader.
+        let is_listed =
+            async || pd.service().knows_own_node().then_some(()).ok_or("PD's leader has not sent it");
+        if waiting::until("the list of nodes", status.all(), signals, is_listed).await?.is_none() {
+            return Ok(None);
+        }
 
         let mut endpoints = addresses.others.clone();
         endpoints.insert(0, addresses.advertised(config.pd_port));

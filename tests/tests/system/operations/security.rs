@@ -101,7 +101,7 @@ fn relay_carries_tls_for_nodes_only() -> Result<()> {
     let first = Ports::free()?;
     let relay = Ports::free()?;
     let cut_off = Ports::free()?;
-    let mut nodes = Vec::new();
+    let mut nodes: Vec<ServerProcess> = Vec::new();
     for (name, ports) in [("first", first), ("relay", relay), ("cut-off", cut_off)] {
         let mut args =
             words(&["start", "--host", "127.0.0.1", "--certs", &certs, "--data-dir", &shell.path(name)]);
@@ -111,10 +111,17 @@ fn relay_carries_tls_for_nodes_only() -> Result<()> {
         }
         let mut node = ServerProcess::new(shell.dir(), name, localhost(ports.sql), args);
         node.use_devices(&library, &shell.dir().join(name));
-        node.restart()?;
+        node.spawn()?;
+        if let [first, _] = &nodes[..] {
+            // PD's leader is slow to send the last node the list of nodes, from which relays are chosen.
+            wait_until("the node joins", || Ok(first.log().contains("joins the cluster node=3")))?;
+            first.set_devices(&Devices { muted_ports: vec![ports.pd], ..Devices::default() });
+        }
+        node.wait_ready()?;
         wait_until("the node serves", || sql(ports.sql, "DO 1").map(|_| true))?;
         nodes.push(node);
     }
+    nodes[0].set_devices(&Devices::default());
     let response = curl(&shell, "admin", relay.pd, "/relay");
     ensure!(response.as_ref().ok().is_none_or(|response| response.contains("certificate")), "{response:?}");
 
