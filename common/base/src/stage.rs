@@ -64,6 +64,11 @@ impl ExecutionStage {
         self.examined.fetch_add(rows, Ordering::Relaxed);
     }
 
+    /// Returns the number of examined rows.
+    pub fn examined(&self) -> u64 {
+        self.examined.load(Ordering::Relaxed)
+    }
+
     /// Returns the number of examined rows and resets it.
     pub fn take_examined(&self) -> u64 {
         self.examined.swap(0, Ordering::Relaxed)

@@ -97,16 +97,15 @@ pub async fn table_status(
     });
     let stored: Vec<&TableInfo> = tables.iter().map(|table| &***table).collect();
     let sizes = system_tables::sizes(&stored, Detail::IndexBytes, ctx).await?;
-    for (table, [row_count, row_length, data_length, index_length]) in tables.into_iter().zip(sizes) {
+    let next_ids = system_tables::next_auto_ids(&stored, ctx).await?;
+    for ((table, size), next_id) in tables.into_iter().zip(sizes).zip(next_ids) {
+        let [row_count, row_length, data_length, index_length] = size;
         if table.kind == TableKind::View {
             rows.push(view_status(database, table, ctx));
             continue;
         }
         let system = table.kind == TableKind::System;
-        let next_auto_id = match table.auto_column() {
-            Some(_) => uint(system_tables::next_auto_id(table, ctx).await?.max(1)),
-            None => Datum::Null,
-        };
+        let next_auto_id = next_id.map_or(Datum::Null, uint);
         let null_if_system = |value: Datum| if system { Datum::Null } else { value };
         rows.push(vec![
             string(&table.name),

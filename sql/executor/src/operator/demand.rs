@@ -81,6 +81,11 @@ impl ExecContext {
         ExecContext { combines_ranges: self.may_lock() && is_plain_scan(input), ..self.clone() }
     }
 
+    /// Like [`ExecContext::combining_ranges`], for a batch of lookups, whose plain scans may also be joined.
+    pub(crate) fn for_lookup_batch(&self, inner: &PhysicalPlan) -> ExecContext {
+        ExecContext { combines_ranges: self.may_lock() && is_plain_lookup(inner), ..self.clone() }
+    }
+
     /// Returns whether a LIMIT above may stop reading early.
     pub(crate) fn is_limited(&self) -> bool {
         self.demand.as_ref().is_some_and(|demand| demand.total != usize::MAX)
@@ -104,6 +109,18 @@ fn is_plain_scan(plan: &PhysicalPlan) -> bool {
         PhysicalNode::IndexReader(scan) => are_total(&scan.filter),
         PhysicalNode::IndexLookup(scan) => are_total(&scan.filter),
         _ => false,
+    }
+}
+
+fn is_plain_lookup(plan: &PhysicalPlan) -> bool {
+    match &plan.node {
+        PhysicalNode::IndexJoin(join) => {
+            is_plain_lookup(&join.outer) && !join.filter.iter().any(Expr::may_raise)
+        }
+        PhysicalNode::Project { input, exprs } => {
+            !exprs.iter().any(Expr::may_raise) && is_plain_lookup(input)
+        }
+        _ => is_plain_scan(plan),
     }
 }
 

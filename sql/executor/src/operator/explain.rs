@@ -28,7 +28,7 @@ pub struct Profile {
 }
 
 /// The row count, batch count and time of one node. The time includes that of its inputs.
-#[derive(Debug, Default, Clone, Copy)]
+#[derive(Debug, Default, Clone)]
 pub struct NodeStats {
     pub rows: usize,
     pub batches: usize,
@@ -43,6 +43,8 @@ pub struct NodeStats {
     pub round_trips: Option<u64>,
     /// Coprocessor statistics, if the node's input ran in the stores.
     pub stores: Option<CoprocessorStats>,
+    /// The method to which the node has switched because its estimate was wrong.
+    pub switched_to: Option<String>,
 }
 
 /// Coprocessor statistics of one node.
@@ -114,6 +116,10 @@ impl Profile {
         self.nodes.lock().entry(node).or_default().jobs += 1;
     }
 
+    pub(crate) fn add_switch(&self, node: usize, method: String) {
+        self.nodes.lock().entry(node).or_default().switched_to = Some(method);
+    }
+
     /// Updates a node's coprocessor statistics.
     pub fn add_coprocessor_stats(&self, node: usize, add: impl FnOnce(&mut CoprocessorStats)) {
         let mut nodes = self.nodes.lock();
@@ -125,7 +131,9 @@ impl NodeStats {
     fn text(&self) -> String {
         let jobs = if self.jobs == 0 { String::new() } else { format!(", parallel jobs:{}", self.jobs) };
         let trips = self.round_trips.map(|count| format!(", round trips:{count}")).unwrap_or_default();
-        let summary = format!("time:{:?}, loops:{}{jobs}{trips}", self.time, self.batches);
+        let switch =
+            self.switched_to.as_ref().map(|method| format!(", switched to:{method}")).unwrap_or_default();
+        let summary = format!("time:{:?}, loops:{}{jobs}{trips}{switch}", self.time, self.batches);
         let Some(copr) = self.stores else { return summary };
         format!(
             "{summary}, regions:{}, requests:{}, retries:{}, cache hits:{}, scanned keys:{}, cached keys:{}, from files:{}, skipped:{}, returned rows:{}, bytes:{}, store time:{:?}",
@@ -178,13 +186,14 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
     }
     let runtime_stats = |plan: &PhysicalPlan| {
         let profile = profile.as_ref()?;
-        let stats = profile.nodes.lock().get(&profile.key(plan)).copied().unwrap_or_default();
+        let stats = profile.nodes.lock().get(&profile.key(plan)).cloned().unwrap_or_default();
         Some(RuntimeStats {
             rows: stats.rows,
             loops: stats.loops,
             first_ms: stats.first.as_secs_f64() * 1e3,
             last_ms: stats.time.as_secs_f64() * 1e3,
             text: stats.text(),
+            switched_to: stats.switched_to,
         })
     };
     let lines = rows(explain, &runtime_stats, &eval)?;

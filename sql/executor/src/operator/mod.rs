@@ -29,6 +29,7 @@ use rutile_client::ReadView;
 use rutile_error::Result;
 use rutile_expr::{EvalContext, Expr};
 use rutile_operators::adapter;
+use rutile_planner::context::FastPath;
 use rutile_planner::plan::exprs::column_id;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::{AsOf, Plan, PlanBody, PlanProperties, SchemaRef};
@@ -128,7 +129,7 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         PhysicalNode::Limit { input, limit } => self::limit::open(input, limit, ctx),
         PhysicalNode::Union { inputs } => union(inputs, &plan.schema, ctx),
         PhysicalNode::Gather(gather) => self::scan::gather::open(gather, plan, ctx),
-        PhysicalNode::Apply(apply) => self::join::apply::open(apply, &plan.schema, ctx),
+        PhysicalNode::Apply(apply) => self::join::apply::open(apply, plan, ctx),
         PhysicalNode::JsonTable(table) => self::json_table::open(table, &plan.schema, ctx),
         PhysicalNode::Window(window) => self::aggregate::window::open(window, &plan.schema, ctx),
         PhysicalNode::CteRead(read) => Ok(self::cte::open(read, &plan.schema, ctx)),
@@ -205,6 +206,8 @@ pub struct ExecContext {
     offset: Option<limit::Offset>,
     /// Whether the locking scan below may lock several ranges as one page.
     combines_ranges: bool,
+    /// Whether nested loops and readers may switch to their fallbacks.
+    may_switch: bool,
 }
 
 /// The resources that the operators of one execution share. They are released with the last operator.
@@ -238,6 +241,7 @@ impl ExecContext {
             rows_wanted: None,
             offset: None,
             combines_ranges: false,
+            may_switch: false,
         }
     }
 
@@ -268,6 +272,13 @@ impl ExecContext {
         match as_of {
             Some(as_of) => Ok(self.statement.client.snapshot(Timestamp(as_of.ts)).into()),
             None => self.statement.txn.read_view().await,
+        }
+    }
+
+    /// Records for EXPLAIN ANALYZE that a node has switched to the `method`.
+    fn note_switch(&self, node: usize, method: impl FnOnce() -> String) {
+        if let Some(profile) = &self.profile {
+            profile.add_switch(node, method());
         }
     }
 
@@ -304,6 +315,7 @@ fn outermost_table(plan: &PhysicalPlan) -> Option<TableId> {
 /// Returns a context with a plan's common table expressions and subqueries.
 pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecContext> {
     ctx.properties = plan.properties;
+    ctx.may_switch = !plan.from_binding && ctx.statement.allows(FastPath::AdaptivePlans);
     let txn = &ctx.statement.txn;
     scan::expected_reads::record(plan, txn);
     ctx.semi_consistent = match &plan.body {

@@ -34,9 +34,19 @@ pub(crate) fn open(
     clause: Option<&LimitClause>,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
+    sorted(operator::open(input, ctx)?, input.schema.arrow(), keys, clause, ctx)
+}
+
+/// Sorts `rows`, and applies the limit.
+pub(super) fn sorted(
+    rows: RowStream,
+    schema: arrow::datatypes::SchemaRef,
+    keys: &[SortKey],
+    clause: Option<&LimitClause>,
+    ctx: &ExecContext,
+) -> Result<RowStream> {
     let stage = Arc::clone(&ctx.eval.stage);
-    let stream =
-        operator::open(input, ctx)?.inspect_ok(move |batch| stage.add_sorted(batch.num_rows() as u64));
+    let stream = rows.inspect_ok(move |batch| stage.add_sorted(batch.num_rows() as u64));
     let bounds = clause.map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
     if bounds.is_some_and(|bounds| bounds.count == 0) {
         return Ok(Box::pin(futures::stream::empty()));
@@ -44,7 +54,6 @@ pub(crate) fn open(
     let limit_ctx = ctx;
     let ctx = ctx.clone();
     let keys = keys.to_vec();
-    let schema = input.schema.arrow();
     let fetch = bounds.map(|bounds| bounds.fetch()).filter(|fetch| *fetch != usize::MAX);
     let sorted = async move {
         match small_input::read(stream.boxed(), &ctx.statement).await? {

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -23,7 +24,10 @@ const CACHED_BYTES_MAX: usize = 1 << 20;
 
 /// The results of a deterministic subquery, by the debug representation of its outer values.
 #[derive(Default)]
-pub(crate) struct ResultCache(Mutex<CachedResults>);
+pub(crate) struct ResultCache {
+    results: Mutex<CachedResults>,
+    runs: AtomicUsize,
+}
 
 #[derive(Default)]
 struct CachedResults {
@@ -33,6 +37,11 @@ struct CachedResults {
 }
 
 impl ResultCache {
+    /// Returns how often the subquery has run.
+    pub(crate) fn runs(&self) -> usize {
+        self.runs.load(Ordering::Relaxed)
+    }
+
     /// Returns a subquery's value with the parameters in `slots` set to `outer_values`.
     pub(crate) async fn get_or_run(
         &self,
@@ -43,13 +52,14 @@ impl ResultCache {
         ctx: &ExecContext,
     ) -> Result<Datum> {
         let key = format!("{outer_values:?}");
-        let cached = self.0.lock().values.get(&key).cloned();
+        let cached = self.results.lock().values.get(&key).cloned();
         if let Some(value) = cached {
             return Ok(value);
         }
+        self.runs.fetch_add(1, Ordering::Relaxed);
         let inner = ctx.with_params(slots.iter().copied().zip(outer_values));
         let value = subquery_value(plan, kind, &inner).await?;
-        let mut results = self.0.lock();
+        let mut results = self.results.lock();
         if results.values.len() >= CACHED_RESULTS_MAX || results.bytes >= CACHED_BYTES_MAX {
             *results = CachedResults::default();
         }

@@ -24,7 +24,7 @@ mod views;
 
 pub use monitoring::{deadlock_report, engine_status, performance_schema_status};
 pub use request::{SystemScan, select_tables};
-pub use tables::{next_auto_id, sizes};
+pub use tables::{next_auto_id, next_auto_ids, sizes};
 
 use std::sync::Arc;
 

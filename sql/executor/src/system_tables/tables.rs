@@ -16,6 +16,8 @@ use crate::context::StatementContext;
 
 /// Number of tables whose sizes are read concurrently.
 const SIZE_READS_MAX: usize = 16;
+/// Number of tables whose AUTO_INCREMENT counters are read concurrently.
+const COUNTER_READS_MAX: usize = 256;
 
 /// Returns the rows of `TABLES`.
 ///
@@ -25,20 +27,20 @@ const SIZE_READS_MAX: usize = 16;
 pub async fn tables(request: &TableRequest<'_>) -> Result<Vec<Row>> {
     let tables: Vec<&TableInfo> = request.tables().map(|(_, table)| table).collect();
     let sizes = requested_sizes(&tables, request).await?;
-    let mut rows = Vec::new();
-    for ((database, table), size) in request.tables().zip(sizes) {
-        rows.push(table_row(database, table, size, request).await?);
-    }
-    Ok(rows)
+    let counted = if request.reads("AUTO_INCREMENT") { &tables[..] } else { &[] };
+    let mut next_ids = next_auto_ids(counted, request.ctx).await?.into_iter();
+    let row =
+        |((database, table), size)| table_row(database, table, size, next_ids.next().flatten(), request.ctx);
+    Ok(request.tables().zip(sizes).map(row).collect())
 }
 
-async fn table_row(
+fn table_row(
     database: &DatabaseInfo,
     table: &TableInfo,
     size: [Datum; 4],
-    request: &TableRequest<'_>,
-) -> Result<Row> {
-    let ctx = request.ctx;
+    next_auto_id: Option<u64>,
+    ctx: &StatementContext,
+) -> Row {
     if table.kind == TableKind::System {
         let mut row = vec![
             string(CATALOG),
@@ -52,7 +54,7 @@ async fn table_row(
         row.push(datetime_from_ms(rutile_catalog::service::now_ms(), ctx));
         row.extend(vec![Datum::Null; 4]);
         row.extend([string(""), string("")]);
-        return Ok(row);
+        return row;
     }
     if table.kind == TableKind::View {
         let mut row = vec![string(CATALOG), string(&database.name), string(&table.name), string("VIEW")];
@@ -60,14 +62,10 @@ async fn table_row(
         row.push(datetime_from_ms(table.create_time_ms, ctx));
         row.extend(vec![Datum::Null; 5]);
         row.push(string("VIEW"));
-        return Ok(row);
+        return row;
     }
-    let next_auto_id = match table.auto_column() {
-        Some(_) if request.reads("AUTO_INCREMENT") => Some(next_auto_id(table, ctx).await?.max(1)),
-        _ => None,
-    };
     let [rows, row_length, data_length, index_length] = size;
-    Ok(vec![
+    vec![
         string(CATALOG),
         string(&database.name),
         string(&table.name),
@@ -89,7 +87,7 @@ async fn table_row(
         Datum::Null,
         string(describe::create_options(table)),
         string(&table.comment),
-    ])
+    ]
 }
 
 /// Returns `TABLE_ROWS`, `AVG_ROW_LENGTH`, `DATA_LENGTH` and `INDEX_LENGTH` of each table or partition, with
@@ -169,6 +167,30 @@ pub(super) async fn requested_sizes(
 /// Fails if the counter cannot be read.
 pub async fn next_auto_id(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
     rutile_catalog::auto_id::peek(ctx.server_catalog()?, table).await
+}
+
+/// Returns the next AUTO_INCREMENT value of each table that has such a column. The counters are read in one
+/// round of requests for every `COUNTER_READS_MAX` tables.
+///
+/// # Errors
+///
+/// Fails if a counter cannot be read or the statement is interrupted.
+pub async fn next_auto_ids(tables: &[&TableInfo], ctx: &StatementContext) -> Result<Vec<Option<u64>>> {
+    let mut next_ids = Vec::with_capacity(tables.len());
+    for start in (0..tables.len()).step_by(COUNTER_READS_MAX) {
+        ctx.check_cancelled()?;
+        let mut reads: Vec<BoxFuture<'_, Result<Option<u64>>>> = Vec::new();
+        for table in tables.iter().skip(start).take(COUNTER_READS_MAX) {
+            reads.push(Box::pin(async move {
+                match table.auto_column() {
+                    Some(_) => Ok(Some(next_auto_id(table, ctx).await?.max(1))),
+                    None => Ok(None),
+                }
+            }));
+        }
+        next_ids.extend(try_join_all(reads).await?);
+    }
+    Ok(next_ids)
 }
 
 pub fn columns(request: &TableRequest<'_>) -> Vec<Row> {

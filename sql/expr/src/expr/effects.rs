@@ -1,5 +1,6 @@
 //! Observable effects of evaluating an expression, which limit where and how often it may be evaluated.
 
+use rutile_types::Datum;
 use rutile_types::decimal::DECIMAL_PRECISION_MAX;
 use rutile_types::field_type::Family;
 
@@ -71,6 +72,7 @@ fn is_total(call: &Call) -> bool {
     match call.func.name {
         "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "between" | "in" | "like" | "is_null" => true,
         "coalesce" | "ifnull" | "nullif" | "collate" | "lower" | "upper" | "length" | "char_length" => true,
+        "last_insert_id" => call.args.is_empty(),
         "now" | "curdate" | "getvar" | "match" | "year" | "month" | "dayofmonth" | "date" => true,
         // A constant that does not fit may fail the statement whichever rows it reads, as a literal does.
         "coerce" => call.args.iter().all(Expr::is_constant),
@@ -85,6 +87,10 @@ fn is_total(call: &Call) -> bool {
             (Family::Int | Family::Decimal, Family::Double | Family::String) => true,
             _ => false,
         }),
+        "/" => {
+            let is_nonzero = |divisor: &Expr| matches!(divisor, Expr::Literal { value: Datum::Decimal(value), .. } if !value.is_zero());
+            result.flen < DECIMAL_PRECISION_MAX && call.args.get(1).is_some_and(is_nonzero)
+        }
         "+" | "-" | "*" => match result.family() {
             Family::Decimal => result.flen < DECIMAL_PRECISION_MAX,
             Family::Int if !result.unsigned => call.args.iter().all(|arg| match arg {

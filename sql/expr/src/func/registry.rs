@@ -494,11 +494,22 @@ pub fn sort_key(expr: Expr) -> Expr {
     if from.family() == Family::Json {
         return super::json::key(expr);
     }
-    if !from.is_string() || from.collation.is_bytewise() {
+    if !from.is_string() {
         return expr;
     }
     let collation = from.collation;
-    let field_type = FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary).with_not_null(from.not_null);
+    sort_key_under(expr, collation)
+}
+
+/// Returns the sort key of a string that is compared under `collation`. That may belong to another character
+/// set than the string, because all text is held as UTF-8.
+#[must_use]
+pub fn sort_key_under(expr: Expr, collation: Collation) -> Expr {
+    if collation.is_bytewise() {
+        return expr;
+    }
+    let is_not_null = expr.field_type().not_null;
+    let field_type = FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary).with_not_null(is_not_null);
     let func = &super::compare::SORT_KEY;
     Expr::call(func, vec![expr], field_type, collation)
 }

@@ -98,7 +98,7 @@ impl StorePlan {
 }
 
 /// Functions that belong to subqueries or read session state, which only the SQL server has.
-const SESSION_FUNCTIONS: [&str; 16] = [
+const SESSION_FUNCTIONS: [&str; 17] = [
     "aes_decrypt",
     "aes_encrypt",
     "database",
@@ -109,6 +109,7 @@ const SESSION_FUNCTIONS: [&str; 16] = [
     "version",
     "connection_id",
     "found_rows",
+    "last_insert_id",
     "row_count",
     "getvar",
     "match",

@@ -172,6 +172,17 @@ impl Statement {
         });
     }
 
+    /// Returns whether a query or DML statement calls `LAST_INSERT_ID()` with an argument, which assigns it.
+    #[must_use]
+    pub fn assigns_last_insert_id(&self) -> bool {
+        let mut assigns = false;
+        self.parts().for_each_expr(&mut |expr| {
+            assigns |= matches!(expr, Expr::Function(function)
+                if !function.args.is_empty() && function.name.eq_ignore_ascii_case("last_insert_id"));
+        });
+        assigns
+    }
+
     fn parts(&self) -> StatementParts<'_> {
         let mut exprs: Vec<&Expr> = Vec::new();
         let mut queries: Vec<&Query> = Vec::new();

@@ -166,6 +166,7 @@ fn apply_leading(case: NameCase, plan: LogicalPlan, tables: &[String]) -> Logica
             filter: Vec::new(),
             schema: Schema::new(columns),
             straight: true,
+            looks_up: false,
         });
     }
     with_filter(joined, conditions)

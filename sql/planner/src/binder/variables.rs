@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use rutile_error::Result;
 use rutile_expr::Expr;
+use rutile_expr::func::system::info::UNCHANGED_INSERT_ID;
 use rutile_parser::ast;
 use rutile_types::{Collation, Datum, FieldType};
 
@@ -20,6 +21,8 @@ pub(super) struct UserVariables {
     /// The types of the assignments that have been bound so far.
     assigned_types: HashMap<String, FieldType>,
     scales: VariableScales,
+    /// Whether the statement is known not to assign `LAST_INSERT_ID()`.
+    keeps_insert_id: bool,
     /// The variables that receive fields of LOAD DATA, with the columns that stand for those fields.
     load_fields: HashMap<String, OutputColumn>,
 }
@@ -43,6 +46,17 @@ impl UserVariables {
         statement.for_each_assigned_variable(&mut |name| {
             self.assigned.insert(name.to_lowercase());
         });
+        self.keeps_insert_id = !statement.assigns_last_insert_id();
+    }
+
+    /// Binds `LAST_INSERT_ID()`. Unless the statement assigns it, it is a constant that keys can be searched
+    /// for. The rows that the statement inserts change it only afterwards.
+    pub fn bind_insert_id(&self, builder: ExprBuilder<'_>) -> Result<Expr> {
+        let mut read = builder.call("last_insert_id", Vec::new())?;
+        if let (true, Expr::Call(call)) = (self.keeps_insert_id, &mut read) {
+            call.func = &UNCHANGED_INSERT_ID;
+        }
+        Ok(read)
     }
 
     pub fn has_assignments(&self) -> bool {

@@ -44,6 +44,8 @@ pub enum FastPath {
     PostponedLocks,
     /// An optimistic autocommit write reads its first key while it waits for its start timestamp.
     EarlyReads,
+    /// A nested loop switches to hashing, and a reader to another index, if an estimate was far too low.
+    AdaptivePlans,
 }
 
 /// The fast paths that a session uses; by default all.
@@ -58,7 +60,8 @@ impl FastPaths {
     pub const DEFAULT: &str = "plan_cache=on,plain_literals=on,point_read=on,optimistic_writes=on,\
         deferred_locks=on,pipelined_commits=on,tentative_writes=on,speculative_locks=on,batched_cascades=on,\
         bulk_load=on,inlined_functions=on,direct_expressions=on,small_inputs=on,adaptive_joins=on,\
-        row_lookups=on,offset_skipping=on,predicted_locks=on,postponed_locks=on,early_reads=on";
+        row_lookups=on,offset_skipping=on,predicted_locks=on,postponed_locks=on,early_reads=on,\
+        adaptive_plans=on";
 
     /// Decodes a value of `rutile_fast_paths`, which lists all switches in order.
     pub fn parse(value: &str) -> FastPaths {

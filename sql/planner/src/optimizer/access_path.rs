@@ -46,6 +46,12 @@ const LOOKUP_PENALTY_MAX: f64 = 8.0;
 const FRACTION_BEFORE_MATCHES_GUESS: f64 = 0.05;
 /// Maximum number of branches of an index merge whose ranges also use the other filters.
 const SHARING_BRANCHES_MAX: usize = 16;
+/// Maximum number of other keys that a reader tries if its estimate is wrong.
+const FALLBACK_KEYS_MAX: usize = 3;
+/// Factor by which a reader may exceed its estimate before it tries them.
+const ESTIMATE_ERROR_MAX: f64 = 4.0;
+/// Number of keys that a reader may examine in any case. They cost about as much as another request.
+const UNCHECKED_KEYS_MAX: f64 = 256.0;
 
 /// A candidate access path for a table.
 #[derive(Debug, Clone)]
@@ -293,9 +299,9 @@ fn index_path(scan: &LogicalScan, index: &Arc<IndexInfo>, order: &[SortKey]) -> 
     let in_key = if index.unique || !index.is_ordered() { index.columns.len() } else { columns.len() };
     let key_match = match_key(&columns[..in_key], &scan.filters);
     if !index.is_ordered() {
-        let position = columns.iter().position(|column| column.inverted.is_some())?;
-        let path = |found| build_path(scan, Some(Arc::clone(index)), columns, found, &[], false, false);
-        return (key_match.conditions.columns.len() > position).then(|| path(key_match));
+        let is_searchable = columns.iter().any(|column| column.inverted.is_some());
+        return (is_searchable && finds_all_rows(&columns, &key_match))
+            .then(|| build_path(scan, Some(Arc::clone(index)), columns, key_match, &[], false, false));
     }
     let unique = index.unique && key_match.points == in_key;
     let covering = covers(&scan.table, index, &scan.offsets);
@@ -364,18 +370,74 @@ fn index_merge_path(scan: &LogicalScan) -> Option<AccessPath> {
 fn key_read(scan: &LogicalScan, condition: Expr, shared: &[Expr]) -> Option<(KeyRead, f64)> {
     let mut filters = shared.to_vec();
     split_and(condition, &mut |part| filters.push(part));
-    let indexes = usable_indexes(scan);
-    let keys = std::iter::once((None, usable_handle_columns(scan)))
-        .chain(indexes.map(|index| (Some(Arc::clone(index)), key_columns(scan, index))));
-    let reads = keys.filter_map(|(index, columns)| {
+    let reads = range_keys(scan).filter_map(|(index, columns)| {
         let key_match = match_key(&columns, &filters);
-        if key_match.conditions.is_full() || key_match.used.iter().all(|i| *i < shared.len()) {
+        if !finds_all_rows(&columns, &key_match) || key_match.used.iter().all(|i| *i < shared.len()) {
             return None;
         }
         let rows = estimate_range_rows(scan, index.as_deref(), &columns, &key_match, &filters);
         Some((KeyRead { index, conditions: key_match.conditions }, rows))
     });
     reads.min_by(|a, b| a.1.total_cmp(&b.1))
+}
+
+/// Returns the handle and the B-tree indexes that a scan may use, with their columns.
+fn range_keys(scan: &LogicalScan) -> impl Iterator<Item = (Option<Arc<IndexInfo>>, Vec<KeyColumn>)> {
+    let indexes = visible_indexes(scan).filter(|index| index.kind.is_btree());
+    let indexes = indexes.map(|index| (Some(Arc::clone(index)), key_columns(scan, index)));
+    std::iter::once((None, usable_handle_columns(scan))).chain(indexes)
+}
+
+/// Returns whether the ranges of a key hold every row that passes their filters. An inverted key has no entry
+/// for a row without tokens, so it needs a condition on them.
+fn finds_all_rows(columns: &[KeyColumn], key_match: &KeyMatch) -> bool {
+    let inverted = columns.iter().position(|column| column.inverted.is_some());
+    inverted.is_none_or(|position| key_match.conditions.columns.len() > position)
+}
+
+/// Returns the keys whose ranges use a filter that those of `path` do not, the most selective first, and the
+/// number of keys that `path` may examine before they are tried. The parent stops after `wanted` rows.
+pub fn fallback_reads(
+    scan: &LogicalScan,
+    path: &AccessPath,
+    wanted: Option<f64>,
+) -> Option<(Vec<KeyRead>, usize)> {
+    let KeyMatch { conditions, used, .. } = &path.key_match;
+    let is_plain = path.index.as_ref().is_none_or(|index| index.is_ordered())
+        && path.merged_reads.is_empty()
+        && conditions.skip.is_none()
+        && conditions.search.is_none();
+    if !is_plain || used.len() == scan.filters.len() || !scan.hints.is_empty() {
+        return None;
+    }
+    let mut candidates = Vec::new();
+    for (index, columns) in range_keys(scan) {
+        let key_match = match_key(&columns, &scan.filters);
+        if finds_all_rows(&columns, &key_match) && key_match.used.iter().any(|filter| !used.contains(filter))
+        {
+            let rows = estimate_range_rows(scan, index.as_deref(), &columns, &key_match, &scan.filters);
+            candidates.push((rows, index, key_match));
+        }
+    }
+    candidates.sort_by(|a, b| a.0.total_cmp(&b.0).then(b.2.used.len().cmp(&a.2.used.len())));
+    let mut kept: Vec<(Option<Arc<IndexInfo>>, KeyMatch)> = Vec::new();
+    for (_, index, key_match) in candidates {
+        let includes = |other: &KeyMatch| key_match.used.iter().all(|filter| other.used.contains(filter));
+        if kept.len() < FALLBACK_KEYS_MAX && !kept.iter().any(|(_, other)| includes(other)) {
+            kept.push((index, key_match));
+        }
+    }
+    if kept.is_empty() {
+        return None;
+    }
+    let expected = match wanted {
+        _ if scan.stats.is_pseudo() => 0.0,
+        Some(wanted) => rows_read(scan, path, wanted, scan.rows()),
+        None => path.rows,
+    };
+    let reads =
+        kept.into_iter().map(|(index, key_match)| KeyRead { index, conditions: key_match.conditions });
+    Some((reads.collect(), (expected * ESTIMATE_ERROR_MAX).max(UNCHECKED_KEYS_MAX) as usize))
 }
 
 /// Estimates the number of rows in the ranges of a key. `key_match` is the match of `filters` with its

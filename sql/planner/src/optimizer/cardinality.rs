@@ -1,8 +1,9 @@
 //! Cardinality estimation: the row count of a logical plan and the number of distinct values (NDV) of its
 //! columns.
 //!
-//! Tables are estimated from their statistics. An equi-join yields `|L| · |R| / max(ndv)` rows; join columns
-//! that include a unique key of one side use that key's NDV. Everything else uses fixed heuristics.
+//! Tables are estimated from their statistics. An equi-join yields `|L| · |R| / max(ndv)` rows. If the join
+//! columns include a unique key of one side, the rows that pass that side's filters are assumed to be among
+//! those that the other side refers to. Everything else uses fixed heuristics.
 //!
 //! [`Estimates`] memoizes the results per node, so a plan of any depth is estimated in one pass.
 
@@ -13,7 +14,7 @@ use std::rc::Rc;
 use rutile_expr::Expr;
 
 use crate::plan::ApplyKind;
-use crate::plan::exprs::column_id;
+use crate::plan::exprs::{children, column_id};
 use crate::plan::logical::{JoinKind, LogicalAggregate, LogicalJoin, LogicalPlan, LogicalScan};
 use crate::plan::schema::{ColumnId, Schema};
 use rutile_schema::model::HandleKind;
@@ -137,7 +138,7 @@ impl<'p> Estimates<'p> {
         }
         let rows = self.rows(plan);
         let estimate = match plan {
-            LogicalPlan::Scan(scan) if !scan.is_virtual => scan.ndv(id).unwrap_or(rows),
+            LogicalPlan::Scan(scan) if !scan.is_virtual => filtered_ndv(scan, id).unwrap_or(rows),
             LogicalPlan::Filter { input, .. }
             | LogicalPlan::Sort { input, .. }
             | LogicalPlan::Distinct { input }
@@ -157,6 +158,12 @@ impl<'p> Estimates<'p> {
                     Some([column]) => self.ndv(&aggregate.input, *column),
                     _ => rows,
                 }
+            }
+            LogicalPlan::Union { inputs, schema } => {
+                let of_input = |input: &'p LogicalPlan| {
+                    Some(self.ndv(input, input.schema().columns.get(schema.position(id)?)?.id))
+                };
+                inputs.iter().map(of_input).sum::<Option<f64>>().unwrap_or(rows)
             }
             LogicalPlan::Apply(apply) if apply.outer.schema().contains(id) => self.ndv(&apply.outer, id),
             LogicalPlan::Window(window) if window.input.schema().contains(id) => self.ndv(&window.input, id),
@@ -204,8 +211,7 @@ impl<'p> Estimates<'p> {
     pub fn may_duplicate_left(&self, join: &'p LogicalJoin) -> bool {
         match join.kind {
             JoinKind::Semi | JoinKind::Anti | JoinKind::NullAwareAnti | JoinKind::Mark => false,
-            JoinKind::Right => true,
-            JoinKind::Inner | JoinKind::Left => {
+            _ => {
                 let fixed = equated_columns(&join.filter, join.right.schema());
                 let covered = |key: &Vec<ColumnId>| key.iter().all(|id| fixed.contains(id));
                 !self.unique_keys(&join.right).iter().any(covered)
@@ -220,9 +226,8 @@ impl<'p> Estimates<'p> {
         let inner = || left * right * self.selectivity(&join.left, &join.right, &join.filter);
         match join.kind {
             JoinKind::Inner => inner(),
-            JoinKind::Left => inner().max(left),
+            JoinKind::Left | JoinKind::Right => inner().max(left),
             JoinKind::Mark => left,
-            JoinKind::Right => inner().max(right),
             JoinKind::Semi => left * semi_selectivity(),
             JoinKind::Anti | JoinKind::NullAwareAnti => left * (1.0 - semi_selectivity()).max(0.1),
         }
@@ -265,22 +270,39 @@ impl<'p> Estimates<'p> {
         right: &'p LogicalPlan,
         pairs: &[(ColumnId, ColumnId)],
     ) -> f64 {
-        let unique_key_ndv = |plan: &'p LogicalPlan, pick: &dyn Fn(&(ColumnId, ColumnId)) -> ColumnId| {
-            let covered = |key: &&Vec<ColumnId>| key.iter().all(|id| pairs.iter().any(|p| pick(p) == *id));
-            self.unique_keys(plan).iter().find(covered).map(|key| self.key_ndv(plan, key))
-        };
-        let key_ndvs = [unique_key_ndv(left, &|pair| pair.0), unique_key_ndv(right, &|pair| pair.1)];
+        let (left_ids, right_ids): (Vec<ColumnId>, Vec<ColumnId>) = pairs.iter().copied().unzip();
+        let key_ndvs = [
+            self.referenced_keys((left, &left_ids), (right, &right_ids)),
+            self.referenced_keys((right, &right_ids), (left, &left_ids)),
+        ];
         if let Some(values) = key_ndvs.into_iter().flatten().max_by(f64::total_cmp) {
             return 1.0 / values.max(1.0);
         }
         let values: f64 =
             pairs.iter().map(|(l, r)| self.base_ndv(left, *l).max(self.base_ndv(right, *r))).product();
-        let (left_ids, right_ids): (Vec<ColumnId>, Vec<ColumnId>) = pairs.iter().copied().unzip();
         let values = match (joint_ndv(left, &left_ids), joint_ndv(right, &right_ids)) {
             (Some(left), Some(right)) => values.min(left.max(right)),
             _ => values,
         };
         1.0 / values.min(self.base_rows(left).max(self.base_rows(right))).max(1.0)
+    }
+
+    /// Estimates the number of keys over which the rows of `referencing` are spread, if the join columns of
+    /// `referenced` include a unique key.
+    ///
+    /// Suppose that sales refer to 1,800 of the 73,000 rows of a calendar. A filter that selects 365 days will
+    /// be about days with sales, so it keeps 365 / 1,800 of the sales and not 365 / 73,000.
+    fn referenced_keys(
+        &self,
+        (referenced, key_ids): (&'p LogicalPlan, &[ColumnId]),
+        (referencing, ids): (&'p LogicalPlan, &[ColumnId]),
+    ) -> Option<f64> {
+        let keys = self.unique_keys(referenced);
+        let key = keys.iter().find(|key| key.iter().all(|id| key_ids.contains(id)))?;
+        let in_use = joint_ndv(referencing, ids)
+            .unwrap_or_else(|| ids.iter().map(|id| self.base_ndv(referencing, *id)).product());
+        let in_use = if has_statistics(referencing) { in_use } else { f64::INFINITY };
+        Some(self.key_ndv(referenced, key).min(in_use.max(self.rows(referenced))))
     }
 
     /// Estimates the NDV of a unique key before the filters on its table.
@@ -321,6 +343,32 @@ impl<'p> Estimates<'p> {
             .fold(None, |least: Option<f64>, part| Some(least.map_or(part, |least| least.min(part))))
             .map_or(SEMI_JOIN_SELECTIVITY, |part| part.clamp(0.0, 1.0) * 0.9)
     }
+}
+
+/// Estimates the number of a column's values that pass the filters on that column alone.
+fn filtered_ndv(scan: &LogicalScan, id: ColumnId) -> Option<f64> {
+    let on_column: Vec<Expr> =
+        scan.filters.iter().filter(|filter| filter.columns() == [id]).cloned().collect();
+    let values = scan.ndv(id)?;
+    Some(if on_column.is_empty() { values } else { values * scan.selectivity(&on_column) })
+}
+
+/// Returns whether all tables of a plan have been analyzed.
+fn has_statistics(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Scan(scan) => !scan.stats.is_pseudo(),
+        _ => children(plan).into_iter().all(has_statistics),
+    }
+}
+
+/// Returns the highest number of a plan's rows that are known to share one value of a column. It is 1 for a
+/// unique column, and otherwise the frequency of the most common value.
+pub fn frequency_max(plan: &LogicalPlan, id: ColumnId) -> Option<f64> {
+    let LogicalPlan::Scan(scan) = plan else { return None };
+    let average = scan.stats.rows / scan.ndv(id)?;
+    let frequent =
+        scan.stats.column(&scan.table, scan.offset_of(id)?).into_iter().flat_map(|column| &column.top_n);
+    Some(frequent.map(|value| value.fraction * scan.stats.rows).fold(average, f64::max))
 }
 
 /// Estimates the fraction of a table's rows that pass its filter `column = constant`, if it has one.

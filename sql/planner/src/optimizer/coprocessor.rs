@@ -107,7 +107,8 @@ fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
             make_plan(PhysicalNode::Window(window))
         }
         PhysicalNode::Union { inputs } => {
-            make_plan(PhysicalNode::Union { inputs: inputs.into_iter().map(push).collect() })
+            let inputs = inputs.into_iter().map(|input| push_side(input, is_lookup)).collect();
+            make_plan(PhysicalNode::Union { inputs })
         }
         PhysicalNode::Recursion(recursion) => {
             let mut recursion = Arc::unwrap_or_clone(recursion);

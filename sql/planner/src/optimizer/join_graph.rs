@@ -49,7 +49,7 @@ pub struct EquivalenceClass {
 
 /// Returns whether a join may be reordered with its neighbors.
 pub fn is_reorderable(join: &LogicalJoin) -> bool {
-    !join.straight && !matches!(join.kind, JoinKind::Right | JoinKind::Mark)
+    !join.straight && join.kind != JoinKind::Mark
 }
 
 /// Returns the number of nodes in the join graph of `plan`.

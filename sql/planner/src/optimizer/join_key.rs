@@ -25,18 +25,13 @@ pub fn hash_keys(left: Expr, right: Expr, collation: Collation) -> Option<(Expr,
             let ty = FieldType::wide_decimal(integer_digits(&l).max(integer_digits(&r)), scale);
             Some((registry::cast(left, ty.clone()), registry::cast(right, ty)))
         }
-        (Family::String, Family::String) => Some((text_key(left, collation)?, text_key(right, collation)?)),
+        (Family::String, Family::String) => {
+            let keys =
+                (registry::sort_key_under(left, collation), registry::sort_key_under(right, collation));
+            (keys.0.field_type().arrow() == keys.1.field_type().arrow()).then_some(keys)
+        }
         (Family::Time, Family::Time) | (Family::Duration, Family::Duration) => Some((left, right)),
         (Family::Double, Family::Double) => Some((left, right)),
         _ => None,
     }
-}
-
-fn text_key(expr: Expr, collation: Collation) -> Option<Expr> {
-    let expr = if expr.field_type().collation == collation {
-        expr
-    } else {
-        registry::collate(expr, collation).ok()?
-    };
-    Some(registry::sort_key(expr))
 }

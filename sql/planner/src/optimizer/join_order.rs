@@ -8,6 +8,9 @@
 //! search repeatedly joins the pair with the smallest result. `STRAIGHT_JOIN` and the `JOIN_FIXED_ORDER` hint
 //! keep the written order.
 //!
+//! Average fan-outs often make several orders cost about the same. The search then prefers the order whose
+//! intermediate results are smallest if every key is the most common one.
+//!
 //! Under a LIMIT, the best tree competes with *pipelines*: left-deep nested loops whose first input is read
 //! in the required order, or sorted first, so that they stop after the rows that are needed.
 
@@ -16,14 +19,14 @@ use std::collections::HashMap;
 use rutile_expr::{EvalContext, Expr};
 use rutile_schema::statistics::model::PSEUDO_ROWS;
 
-use super::access_path;
 use super::cardinality::{self, Estimates};
 use super::demand::{Demand, input_demand, is_ordered_by, rows_read_for};
 use super::index_join::{self, HASH_JOIN_COST, LOOKUP_ROWS_MAX, LookupPath};
 use super::join_graph::{
     JoinGraph, JoinNode, Mask, NODES_MAX, count_nodes, has_distinct_columns, is_reorderable,
 };
-use super::nested_loop::{NestedLoops, Probe, needs_first_match, outer_columns, request_index_join};
+use super::nested_loop::{NestedLoops, Probe, needs_first_match, outer_columns};
+use super::{access_path, constant_table};
 use crate::optimizer::rules::push_down::join_schema;
 use crate::plan::exprs::{self, children, children_mut, locks_rows, with_filter};
 use crate::plan::logical::{JoinKind, LogicalJoin, LogicalPlan};
@@ -45,9 +48,8 @@ const COMPARISON_COST: f64 = 0.3;
 const APPLY_START_COST: f64 = 300.0;
 /// Minimum number of rows per key for which stopping at the first match beats a batch of lookups.
 const FIRST_MATCH_ROWS_MIN: f64 = 100.0;
-/// Maximum number of outer rows for which an Apply of several tables may replace a hash join. For more rows,
-/// the estimate of such an Apply is too uncertain.
-const COMPLEX_APPLY_RUNS_MAX: f64 = 200.0;
+/// Factor within which the costs of two trees count as equal, so that their worst cases decide.
+const SIMILAR_COST_FACTOR: f64 = 1.05;
 /// Maximum number of operators in a plan whose cost is estimated in detail.
 const COSTED_OPERATORS_MAX: usize = 32;
 /// Maximum number of pairs of nodes that the search for pipelines examines after it has tried the first
@@ -64,6 +66,11 @@ fn visit(mut plan: LogicalPlan, demand: Option<&Demand>, loops: &mut NestedLoops
     if is_graph(&plan) {
         // The nested loops of locking reads are left to `locking::joins`.
         let is_snapshot = !locks_rows(&plan);
+        if let Some(demand) = demand.filter(|demand| is_snapshot && !demand.order.is_empty())
+            && let Some(row) = constant_table::extract(&mut plan, &demand.order, loops)
+        {
+            return row.apply(visit(plan, Some(demand), loops));
+        }
         let mut graph = JoinGraph::new(plan, &mut |input| visit(input, None, loops));
         let trees = Search::new(&graph, is_snapshot.then_some(&*loops)).run(demand.filter(|_| is_snapshot));
         for (index, node) in graph.nodes.iter_mut().enumerate() {
@@ -147,6 +154,11 @@ pub fn run_cost(plan: &LogicalPlan, demand: Option<&Demand>) -> f64 {
     start_cost(plan) + plan_cost(plan, demand.filter(|_| index_join::base_scan(plan).is_some()))
 }
 
+/// Estimates the cost of reading all rows of a plan into a hash table.
+pub fn hashing_cost<'p>(plan: &'p LogicalPlan, estimates: &Estimates<'p>) -> f64 {
+    HASH_JOIN_COST + start_cost(plan) + plan_cost(plan, None) + estimates.rows(plan) * BUILD_COST
+}
+
 /// Returns the cost of starting to read the tables of a plan.
 pub fn start_cost(plan: &LogicalPlan) -> f64 {
     match plan {
@@ -187,9 +199,33 @@ enum Method {
 struct JoinTree {
     rows: f64,
     cost: f64,
+    worst: WorstCase,
     /// The masks of both sides.
     sides: Option<(Mask, Mask)>,
     method: Method,
+}
+
+impl JoinTree {
+    fn leaf(rows: f64, cost: f64, method: Method) -> JoinTree {
+        JoinTree { rows, cost, worst: WorstCase { rows, joined_rows: 0.0 }, sides: None, method }
+    }
+
+    fn is_better_than(&self, other: &JoinTree) -> bool {
+        let is_similar = self.cost.max(other.cost) <= self.cost.min(other.cost) * SIMILAR_COST_FACTOR;
+        if is_similar {
+            (self.worst.joined_rows, self.cost) < (other.worst.joined_rows, other.cost)
+        } else {
+            self.cost < other.cost
+        }
+    }
+}
+
+/// The size of a join tree if every row finds as many matches as the most common key has.
+#[derive(Debug, Clone, Copy)]
+struct WorstCase {
+    rows: f64,
+    /// The sum of the rows that enter the tree's joins from other joins.
+    joined_rows: f64,
 }
 
 fn build_best_plan(
@@ -227,6 +263,8 @@ struct Search<'g> {
     spatially_joined: Vec<Mask>,
     /// For each node, its column in each equivalence class that it belongs to.
     classes: Vec<Vec<(usize, ColumnId)>>,
+    /// For each node, the other nodes of each of its classes, and how many of its rows share one value at most.
+    frequencies: Vec<Vec<(Mask, f64)>>,
     /// For each equivalence class, its columns as (node, column, NDV).
     members: Vec<Vec<(usize, ColumnId, f64)>>,
     /// The other join conditions, each with its nodes and its selectivity.
@@ -237,8 +275,8 @@ struct Search<'g> {
     rows: HashMap<Mask, f64>,
     /// Cost per lookup into a node.
     lookups: HashMap<JoinedOn, Option<f64>>,
-    /// Cost per run of the probe of a node, and the maximum number of runs.
-    probes: HashMap<JoinedOn, Option<(f64, f64)>>,
+    /// Cost per run of the probe of a node.
+    probes: HashMap<JoinedOn, Option<f64>>,
     /// Cost per lookup into the first node by a row of the second, the subquery of a semi join.
     reverse_lookups: HashMap<(usize, usize), Option<f64>>,
 }
@@ -306,12 +344,16 @@ impl<'g> Search<'g> {
     fn new(graph: &'g JoinGraph, loops: Option<&'g NestedLoops<'g>>) -> Search<'g> {
         let estimates = Estimates::default();
         let mut classes = vec![Vec::new(); graph.nodes.len()];
+        let mut frequencies = vec![Vec::new(); graph.nodes.len()];
         let mut members = Vec::with_capacity(graph.classes.len());
         for (number, class) in graph.classes.iter().enumerate() {
             let mut class_members = Vec::with_capacity(class.members.len());
             for (column, index) in &class.members {
                 let Some(id) = column.columns().first().copied() else { continue };
-                class_members.push((*index, id, estimates.ndv(&graph.nodes[*index].plan, id)));
+                let plan = &graph.nodes[*index].plan;
+                class_members.push((*index, id, estimates.ndv(plan, id)));
+                frequencies[*index]
+                    .extend(cardinality::frequency_max(plan, id).map(|rows| (class.mask, rows)));
                 if classes[*index].last().is_none_or(|(last_class, _)| *last_class != number) {
                     classes[*index].push((number, id));
                 }
@@ -358,6 +400,7 @@ impl<'g> Search<'g> {
             loops,
             estimates,
             classes,
+            frequencies,
             members,
         }
     }
@@ -388,7 +431,7 @@ impl<'g> Search<'g> {
                 None => return None,
             };
             let fraction_read = read / node.rows;
-            Some((index, JoinTree { rows: node.rows, cost, sides: None, method }, fraction_read))
+            Some((index, JoinTree::leaf(node.rows, cost, method), fraction_read))
         };
         let drivers = graph.nodes.iter().zip(self.costs.clone()).enumerate().filter_map(as_driver);
         let mut best_steps = Vec::new();
@@ -424,7 +467,7 @@ impl<'g> Search<'g> {
                     continue;
                 }
                 let lookup = self.lookup_cost(joined, added).filter(|_| node.kind != JoinKind::NullAwareAnti);
-                let (each, method) = match (lookup, self.apply_cost(joined, added, outer_rows)) {
+                let (each, method) = match (lookup, self.apply_cost(joined, added)) {
                     (Some(lookup), apply) if apply.is_none_or(|apply| lookup <= apply) => {
                         (lookup, Method::Lookup)
                     }
@@ -433,8 +476,10 @@ impl<'g> Search<'g> {
                 };
                 let rows = self.estimate_rows(joined | added);
                 let cost = cost + outer_rows * each;
-                if best.as_ref().is_none_or(|best| (rows, cost) < (best.rows, best.cost)) {
-                    best = Some(JoinTree { rows, cost, sides: Some((joined, added)), method });
+                let worst = WorstCase { rows: self.matches_max(joined, added), joined_rows: 0.0 };
+                let rank = (rows, worst.rows, cost);
+                if best.as_ref().is_none_or(|best| rank < (best.rows, best.worst.rows, best.cost)) {
+                    best = Some(JoinTree { rows, cost, worst, sides: Some((joined, added)), method });
                 }
             }
             let tree = best?;
@@ -450,7 +495,7 @@ impl<'g> Search<'g> {
     fn single(&self, index: usize) -> (NodeSet, JoinTree) {
         let JoinNode { rows, requires, .. } = self.graph.nodes[index];
         let set = NodeSet { mask: 1 << index, neighbors: self.adjacent[index], requires };
-        (set, JoinTree { rows, cost: self.costs[index], sides: None, method: Method::Any })
+        (set, JoinTree::leaf(rows, self.costs[index], Method::Any))
     }
 
     /// Finds the cheapest tree by dynamic programming. Masks are visited in ascending order, so all subsets
@@ -488,7 +533,7 @@ impl<'g> Search<'g> {
                         && let Some(r) = &trees[sides.1 as usize]
                     {
                         let tree = self.join(sides, (l, r), rows);
-                        if trees[mask as usize].as_ref().is_none_or(|best| tree.cost < best.cost) {
+                        if trees[mask as usize].as_ref().is_none_or(|best| tree.is_better_than(best)) {
                             trees[mask as usize] = Some(tree);
                         }
                     }
@@ -567,7 +612,7 @@ impl<'g> Search<'g> {
         let mut method = Method::Any;
         for &(from, into, outer) in directions {
             if outer.cost + outer.rows * APPLY_START_COST < cost
-                && let Some(each) = self.apply_cost(from, into, outer.rows)
+                && let Some(each) = self.apply_cost(from, into)
                 && outer.cost + outer.rows * each < cost
             {
                 cost = outer.cost + outer.rows * each;
@@ -575,7 +620,32 @@ impl<'g> Search<'g> {
                 method = Method::Apply;
             }
         }
-        JoinTree { rows, cost: cost + rows, sides: Some(sides), method }
+        let worst_rows = directions.iter().map(|&(from, into, outer)| {
+            let inner_rows = if into == r { right.worst.rows } else { left.worst.rows };
+            outer.worst.rows * if into.is_power_of_two() { self.matches_max(from, into) } else { inner_rows }
+        });
+        let joined_rows =
+            |tree: &JoinTree| tree.sides.map_or(0.0, |_| tree.worst.joined_rows + tree.worst.rows);
+        let worst = WorstCase {
+            rows: worst_rows.fold(f64::MAX, f64::min).max(rows),
+            joined_rows: joined_rows(left) + joined_rows(right),
+        };
+        JoinTree { rows, cost: cost + rows, worst, sides: Some(sides), method }
+    }
+
+    /// Returns the number of rows into which the single node `into` multiplies a row of `from` at most.
+    fn matches_max(&self, from: Mask, into: Mask) -> f64 {
+        let index = into.trailing_zeros() as usize;
+        let node = &self.graph.nodes[index];
+        if node.kind != JoinKind::Inner {
+            return self
+                .dependent
+                .iter()
+                .find(|(mask, _)| *mask == into)
+                .map_or(1.0, |(_, factor)| factor.max(1.0));
+        }
+        let shared = self.frequencies[index].iter().filter(|(class, _)| class & from != 0);
+        shared.map(|(_, rows)| *rows).fold(node.rows, f64::min)
     }
 
     /// Returns what the node `into` is joined on with the nodes in `from`, or `None` if it is not a single
@@ -609,7 +679,7 @@ impl<'g> Search<'g> {
             return *cached;
         }
         let lookup = find_lookup(&self.graph.nodes[key.0].plan, &self.join_conditions(from, key.0));
-        *self.lookups.entry(key).or_insert(lookup.map(|lookup| lookup.path.cost))
+        *self.lookups.entry(key).or_insert(lookup.map(|lookup| lookup.cost))
     }
 
     /// Returns the cost of looking up one row of the subquery of a semi join in its `left` side. A hash join
@@ -620,27 +690,23 @@ impl<'g> Search<'g> {
         }
         let nodes = &self.graph.nodes;
         let key = (left.trailing_zeros() as usize, subquery.trailing_zeros() as usize);
-        let cost = || find_lookup(&nodes[key.0].plan, &nodes[key.1].on).map(|lookup| lookup.path.cost);
+        let cost = || find_lookup(&nodes[key.0].plan, &nodes[key.1].on).map(|lookup| lookup.cost);
         *self.reverse_lookups.entry(key).or_insert_with(cost)
     }
 
-    /// Returns the cost of probing the single node `into` for one of `outer_rows` rows of `from`, if an Apply
-    /// is a candidate.
-    fn apply_cost(&mut self, from: Mask, into: Mask, outer_rows: f64) -> Option<f64> {
+    /// Returns the cost of probing the single node `into` for one row of `from`, if an Apply is a candidate.
+    fn apply_cost(&mut self, from: Mask, into: Mask) -> Option<f64> {
         let key = self.joined_on(from, into)?;
-        let probe = match self.probes.get(&key) {
-            Some(cached) => *cached,
-            None => {
-                let probe = self.estimate_probe(key.0, &self.join_conditions(from, key.0));
-                *self.probes.entry(key).or_insert(probe)
-            }
-        };
-        probe.filter(|(_, runs_max)| outer_rows <= *runs_max).map(|(cost, _)| cost)
+        if let Some(cached) = self.probes.get(&key) {
+            return *cached;
+        }
+        let probe = self.estimate_probe(key.0, &self.join_conditions(from, key.0));
+        *self.probes.entry(key).or_insert(probe)
     }
 
-    /// Returns the cost of one run of a node's probe, and the maximum number of runs. Returns `None` if the
-    /// conditions do not narrow what the probe reads, or if an index join reads as little.
-    fn estimate_probe(&self, index: usize, conditions: &[Expr]) -> Option<(f64, f64)> {
+    /// Returns the cost of one run of a node's probe. Returns `None` if the conditions do not narrow what the
+    /// probe reads, or if an index join reads as little.
+    fn estimate_probe(&self, index: usize, conditions: &[Expr]) -> Option<f64> {
         let loops = self.loops?;
         let JoinNode { plan, kind, .. } = &self.graph.nodes[index];
         if exprs::count_nodes(plan) > COSTED_OPERATORS_MAX || index_join::hinted_method(plan).is_some() {
@@ -649,7 +715,7 @@ impl<'g> Search<'g> {
         let lookup = find_lookup(plan, conditions).filter(|_| *kind != JoinKind::NullAwareAnti);
         if lookup
             .as_ref()
-            .is_some_and(|lookup| !needs_first_match(*kind) || lookup.path.rows < FIRST_MATCH_ROWS_MIN)
+            .is_some_and(|lookup| !needs_first_match(*kind) || lookup.rows < FIRST_MATCH_ROWS_MIN)
         {
             return None;
         }
@@ -657,10 +723,8 @@ impl<'g> Search<'g> {
         if lookup.is_none() && plan_cost(&probe, None) >= self.costs[index] {
             return None;
         }
-        let is_complex = index_join::base_scan(plan).is_none() && conditions.iter().any(is_equality);
         let demand = needs_first_match(*kind).then_some(Demand::ANY_ROW);
-        let runs_max = if is_complex { COMPLEX_APPLY_RUNS_MAX } else { f64::INFINITY };
-        Some((run_cost(&probe, demand.as_ref()), runs_max))
+        Some(run_cost(&probe, demand.as_ref()))
     }
 
     /// Estimates the row count of the join of a set, which is independent of the join order.
@@ -807,7 +871,7 @@ fn build(
         return with_filter(loops.finish_apply(join, Probe { plan, bindings }), above);
     }
     if method == Method::Lookup {
-        request_index_join(&mut join.right);
+        join.looks_up = true;
         join.straight = true;
     }
     with_filter(LogicalPlan::Join(join), above)
@@ -825,8 +889,15 @@ fn join(
         Some((kind, on)) => (kind, on, conditions),
     };
     let schema = left.schema().clone();
-    let mut join =
-        LogicalJoin { kind, left: Box::new(left), right: Box::new(right), filter, schema, straight: false };
+    let mut join = LogicalJoin {
+        kind,
+        left: Box::new(left),
+        right: Box::new(right),
+        filter,
+        schema,
+        straight: false,
+        looks_up: false,
+    };
     join.schema = join_schema(&join);
     (join, above)
 }

@@ -6,7 +6,7 @@ use rutile_types::field_type::Family;
 
 use crate::plan::exprs::column_id;
 use crate::plan::logical::JoinKind;
-use crate::plan::physical::{HashJoin, PhysicalNode, PhysicalPlan, TableAccess};
+use crate::plan::physical::{HashJoin, IndexReader, PhysicalNode, PhysicalPlan, TableAccess, TableReader};
 
 /// Makes `input` keep its order if that makes the rows of each group adjacent. Returns whether it does.
 pub fn try_stream_aggregate(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {
@@ -89,8 +89,12 @@ fn output_positions(access: &TableAccess, offsets: impl Iterator<Item = usize>) 
 
 fn keep_order(plan: &mut PhysicalPlan) {
     match &mut plan.node {
-        PhysicalNode::TableReader(reader) => reader.keep_order = true,
-        PhysicalNode::IndexReader(reader) => reader.keep_order = true,
+        PhysicalNode::TableReader(TableReader { keep_order, conditions, .. })
+        | PhysicalNode::IndexReader(IndexReader { keep_order, conditions, .. }) => {
+            *keep_order = true;
+            // Another key would have another order.
+            conditions.fallback = None;
+        }
         PhysicalNode::Filter { input, .. } | PhysicalNode::Project { input, .. } => keep_order(input),
         _ => {}
     }

@@ -2,7 +2,7 @@
 //!
 //! The logical rewrite rules run in this order:
 //!
-//! 1. `rules::ctes`: inline or materialize common table expressions.
+//! 1. `rules::ctes`: inline or materialize common table expressions, and filter the materialized ones.
 //! 2. `rules::hoist_row_wise`: move subquery calls and variable assignments into projections.
 //! 3. `rules::decorrelate`: turn correlated subqueries into joins.
 //! 4. `rules::factor_or`: extract common conjuncts from disjunctions.
@@ -17,7 +17,8 @@
 //! 12. `rules::prune_columns`: remove unused columns and outer joins; then `rules::drop_distinct` again.
 //! 13. `rules::push_topn`: push limits below outer joins and subqueries.
 //! 14. `join_order`: reorder the other joins by cost, using the estimates of `cardinality` and `demand`.
-//! 15. `rules::prune_columns` and `rules::push_topn` again, and `rules::push_limit`: push limits down.
+//! 15. `rules::eager_aggregation`: aggregate below joins.
+//! 16. `rules::prune_columns` and `rules::push_topn` again, and `rules::push_limit`: push limits down.
 //!
 //! Then `physical` chooses operators and `access_path` chooses how each table is read. Finally `join_columns`
 //! narrows the inputs of large joins, `coprocessor` pushes operators down to the stores, and
@@ -25,6 +26,7 @@
 
 pub mod access_path;
 pub mod cardinality;
+mod constant_table;
 mod coprocessor;
 mod demand;
 mod index_join;
@@ -53,8 +55,9 @@ use crate::plan::dml::{
     Assignment, DeletePlan, InsertPlan, InsertSource, InsertValue, UpdatePlan, ViewCheck,
 };
 use crate::plan::estimate::ScanEstimate;
-use crate::plan::exprs::{bind_outer, first_row};
-use crate::plan::logical::{BoundStatement, LogicalPlan, LogicalStatement, LogicalSubquery};
+use crate::plan::exprs::{bind_outer, children_mut, first_row};
+use crate::plan::logical::{BoundStatement, LogicalApply, LogicalPlan, LogicalStatement, LogicalSubquery};
+use crate::plan::physical::HashJoin;
 use crate::plan::{
     CtePlan, PhysicalNode, PhysicalPlan, Plan, PlanBody, SubqueryKind, SubqueryPlan, SubqueryTiming,
 };
@@ -67,6 +70,7 @@ use rutile_error::{Error, Result};
 /// Fails with `QueryInterrupted` if `cancel` fires, or if the plan needs an unsupported operator.
 pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &CancellationToken) -> Result<Plan> {
     rules::ctes::inline_ctes(&mut bound)?;
+    rules::ctes::filter_ctes(&mut bound, eval);
     let mut optimizer = Optimizer {
         eval,
         cancel,
@@ -192,15 +196,52 @@ impl Optimizer<'_> {
         let plan = self.rewrite(plan)?;
         ScanEstimate::collect(&plan, &mut self.estimates);
         let mut plan = physical::plan(&plan)?;
-        join_columns::prune(&mut plan);
-        let mut plan = coprocessor::push(plan);
-        runtime_filters::add(&mut plan, &mut self.next_slot);
+        self.refine(&mut plan);
         Ok(plan)
+    }
+
+    /// Applies the rules for physical plans to a plan and to its fallbacks.
+    fn refine(&mut self, plan: &mut PhysicalPlan) {
+        join_columns::prune(plan);
+        let placeholder = PhysicalPlan {
+            node: PhysicalNode::Values { rows: Vec::new() },
+            schema: Arc::clone(&plan.schema),
+            rows: 0.0,
+        };
+        *plan = coprocessor::push(std::mem::replace(plan, placeholder));
+        runtime_filters::add(plan, &mut self.next_slot);
+        self.refine_fallbacks(plan);
+    }
+
+    fn refine_fallbacks(&mut self, plan: &mut PhysicalPlan) {
+        if let Some(fallback) = plan.hash_fallback_mut() {
+            self.refine(&mut fallback.inner);
+        }
+        if let PhysicalNode::HashJoin(HashJoin { lookup: Some(lookup), .. }) = &mut plan.node {
+            self.refine_fallbacks(&mut lookup.plan);
+        }
+        plan.inputs_mut().into_iter().for_each(|input| self.refine_fallbacks(input));
     }
 
     /// Applies the rewrite rules in order.
     fn rewrite(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan> {
         rules::ctes::set_row_estimates(&mut plan, &self.cte_rows);
+        let plan = rules::hoist_row_wise::hoist_row_wise(plan);
+        let plan = rules::decorrelate::decorrelate(plan, self.eval, &mut self.next_slot);
+        self.rewrite_decorrelated(plan)
+    }
+
+    /// Applies the rules that follow decorrelation to the fallbacks that it has added.
+    fn rewrite_fallbacks(&mut self, plan: &mut LogicalPlan) -> Result<()> {
+        if let LogicalPlan::Apply(LogicalApply { fallback: Some(join), .. }) = plan {
+            join.right =
+                self.rewrite_decorrelated(std::mem::replace(&mut join.right, LogicalPlan::dual()))?;
+        }
+        children_mut(plan).into_iter().try_for_each(|child| self.rewrite_fallbacks(child))
+    }
+
+    fn rewrite_decorrelated(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan> {
+        self.rewrite_fallbacks(&mut plan)?;
         let eval = self.eval;
         let cancel = self.cancel;
         let next_slot = &mut self.next_slot;
@@ -212,12 +253,10 @@ impl Optimizer<'_> {
             plan = rule(input);
             Ok(())
         };
-        apply(&mut rules::hoist_row_wise::hoist_row_wise)?;
-        apply(&mut |plan| rules::decorrelate::decorrelate(plan, eval, next_slot))?;
         apply(&mut |plan| rules::factor_or::factor_or(plan, eval))?;
         apply(&mut rules::propagate::propagate)?;
         apply(&mut |plan| rules::push_down::push_down(plan, eval))?;
-        apply(&mut rules::generated_columns::substitute_generated_columns)?;
+        apply(&mut |plan| rules::generated_columns::substitute_generated_columns(plan, eval))?;
         apply(&mut |plan| rules::full_text::use_full_text_indexes(plan, &mut self.locks))?;
         apply(&mut rules::drop_distinct::drop_distinct)?;
         apply(&mut |plan| rules::row_lists::join_row_lists(plan, eval))?;
@@ -227,6 +266,7 @@ impl Optimizer<'_> {
         apply(&mut rules::drop_distinct::drop_distinct)?;
         apply(&mut rules::push_topn::push_topn)?;
         apply(&mut |plan| join_order::reorder(plan, eval, next_slot))?;
+        apply(&mut |plan| rules::eager_aggregation::aggregate_below_joins(plan, eval))?;
         apply(&mut rules::prune_columns::prune)?;
         apply(&mut rules::push_topn::push_topn)?;
         apply(&mut rules::push_limit::push_limit)?;

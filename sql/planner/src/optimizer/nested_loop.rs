@@ -11,11 +11,15 @@ use rutile_types::FieldType;
 use super::rules::pull_up::hashable_key;
 use super::rules::push_down::{apply_schema, push_down};
 use crate::plan::exprs::{
-    bind_outer, children, children_mut, column_expr, first_row, for_each_expr, varies, with_filter,
+    any_expr, bind_outer, children, column_expr, first_row, for_each_expr, free_columns, varies, with_filter,
 };
-use crate::plan::logical::{JoinKind, JoinMethod, LogicalApply, LogicalJoin, LogicalPlan};
+use crate::plan::logical::{JoinKind, LogicalApply, LogicalJoin, LogicalPlan, SubqueryJoin};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};
+
+/// Maximum number of operators in an inner side that is also planned for hashing, including the operators of
+/// its own fallbacks.
+const FALLBACK_OPERATORS_MAX: usize = 48;
 
 /// The inner side of a join as the inner plan of an Apply.
 pub struct Probe {
@@ -76,7 +80,11 @@ impl<'a> NestedLoops<'a> {
 
     /// Replaces a join by an Apply of its probe.
     pub fn finish_apply(&mut self, join: LogicalJoin, Probe { plan, bindings }: Probe) -> LogicalPlan {
-        let LogicalJoin { kind: join_kind, left: outer, schema, .. } = join;
+        let LogicalJoin { kind: join_kind, left: outer, right, filter, schema, .. } = join;
+        let fallback = may_hash_instead(join_kind, &right, &filter).then(|| {
+            let kind = if needs_first_match(join_kind) { JoinKind::Mark } else { join_kind };
+            Box::new(SubqueryJoin { kind, right: *right, conditions: filter, value: None })
+        });
         let (kind, exists) = if needs_first_match(join_kind) {
             let exists = match schema.columns.last() {
                 Some(mark) if join_kind == JoinKind::Mark => mark.clone(),
@@ -87,7 +95,7 @@ impl<'a> NestedLoops<'a> {
             (ApplyKind::Rows { optional: join_kind == JoinKind::Left }, None)
         };
         let columns = outer.schema().columns.clone();
-        let mut apply = LogicalApply { outer, inner: Box::new(plan), kind, bindings, schema };
+        let mut apply = LogicalApply { outer, inner: Box::new(plan), kind, bindings, schema, fallback };
         apply.schema = apply_schema(&apply, exists.clone());
         let Some(exists) = exists.filter(|_| join_kind != JoinKind::Mark) else {
             return LogicalPlan::Apply(apply);
@@ -99,6 +107,17 @@ impl<'a> NestedLoops<'a> {
         project(with_filter(LogicalPlan::Apply(apply), vec![test]), columns)
     }
 
+    /// Returns the context in which constants are evaluated.
+    pub fn eval(&self) -> &'a EvalContext {
+        self.eval
+    }
+
+    /// Allocates a parameter slot.
+    pub fn new_slot(&mut self) -> usize {
+        *self.next_slot += 1;
+        *self.next_slot - 1
+    }
+
     /// Returns a computed column with an unused id.
     pub fn new_column(&mut self, ty: FieldType) -> OutputColumn {
         self.next_id += 1;
@@ -108,7 +127,7 @@ impl<'a> NestedLoops<'a> {
 
 /// Returns whether only the existence of a match matters to a join.
 pub fn needs_first_match(kind: JoinKind) -> bool {
-    !matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Right)
+    !matches!(kind, JoinKind::Inner | JoinKind::Left)
 }
 
 /// Returns the columns that the conditions of a join take from the side other than `inner`.
@@ -128,12 +147,35 @@ pub fn outer_columns(inner: &LogicalPlan, conditions: &[Expr]) -> Vec<OutputColu
     columns
 }
 
-/// Marks the table below a chain of operators as the inner side of an index join.
-pub fn request_index_join(plan: &mut LogicalPlan) {
+/// Returns whether a nested loop may stop its lookups and hash all of `inner` instead. That must not lock
+/// rows, disregard a hint or have any other effect. Errors and warnings of `inner` itself are found when it
+/// runs, but those of its hash keys would not be.
+pub fn may_hash_instead(kind: JoinKind, inner: &LogicalPlan, conditions: &[Expr]) -> bool {
+    let keys: Vec<&Expr> = conditions.iter().filter_map(|condition| hashable_key(condition, inner)).collect();
+    let mut operators_left = FALLBACK_OPERATORS_MAX;
+    kind != JoinKind::NullAwareAnti
+        && !keys.is_empty()
+        && !keys.into_iter().any(Expr::may_raise)
+        && !conditions.iter().any(|condition| varies(condition) || condition.is_row_wise())
+        && is_small_and_unconstrained(inner, &mut operators_left)
+        && !any_expr(inner, &|expr| varies(expr) || expr.is_row_wise())
+        && free_columns(inner).is_empty()
+}
+
+/// Returns whether a plan has neither locks nor hints, and at most `operators_left` operators.
+fn is_small_and_unconstrained(plan: &LogicalPlan, operators_left: &mut usize) -> bool {
+    let Some(left) = operators_left.checked_sub(1) else { return false };
+    *operators_left = left;
     match plan {
-        LogicalPlan::Scan(scan) => scan.join_method = Some(JoinMethod::Index),
-        _ => children_mut(plan).into_iter().for_each(request_index_join),
+        LogicalPlan::Scan(scan) => scan.lock.is_none() && scan.hints.is_empty() && scan.join_method.is_none(),
+        _ => all_plans_below(plan).all(|input| is_small_and_unconstrained(input, operators_left)),
     }
+}
+
+/// Returns the children of a node, and the right side of its fallback.
+fn all_plans_below(plan: &LogicalPlan) -> impl Iterator<Item = &LogicalPlan> {
+    let fallback = if let LogicalPlan::Apply(apply) = plan { apply.fallback.as_deref() } else { None };
+    children(plan).into_iter().chain(fallback.map(|join| &join.right))
 }
 
 /// Adds a projection that outputs these columns of `plan`.
@@ -145,7 +187,7 @@ pub fn project(plan: LogicalPlan, columns: Vec<OutputColumn>) -> LogicalPlan {
 /// Returns one more than the highest column id in a plan.
 pub fn first_unused_id(plan: &LogicalPlan) -> ColumnId {
     let own = plan.schema().ids().map(|id| id + 1);
-    own.chain(children(plan).into_iter().map(first_unused_id)).max().unwrap_or(0)
+    own.chain(all_plans_below(plan).map(first_unused_id)).max().unwrap_or(0)
 }
 
 /// Returns whether a plan may run several times instead of once.

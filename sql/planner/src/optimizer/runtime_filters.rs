@@ -85,6 +85,13 @@ fn push_filter(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
             }
             is_pushed
         }
+        PhysicalNode::Union { inputs } => {
+            let mut is_pushed = false;
+            for input in inputs {
+                is_pushed |= push_filter(input, key.clone(), slot);
+            }
+            is_pushed
+        }
         PhysicalNode::IndexJoin(join) => {
             let split = join.outer.schema.len();
             key.columns().iter().all(|column| *column < split) && push_filter(&mut join.outer, key, slot)

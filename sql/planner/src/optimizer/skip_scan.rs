@@ -192,7 +192,10 @@ impl Candidate<'_> {
         } else {
             1.0
         };
-        let prefixes = (ndv(skip.prefix_len) / ndv(fixed) * fraction).min(in_ranges).max(1.0);
+        let listed = conditions.columns.iter().take(points + lists).map(|column| count_ranges(column) as f64);
+        let prefixes_max = listed.product::<f64>() * ndv(skip.prefix_len) / ndv(points + lists);
+        let prefixes =
+            (ndv(skip.prefix_len) / ndv(fixed) * fraction).min(prefixes_max).min(in_ranges).max(1.0);
         let mut seeks = 1.0;
         let mut rows = 0.0;
         for read in &skip.reads {

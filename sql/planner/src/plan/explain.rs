@@ -22,6 +22,8 @@ pub struct RuntimeStats {
     pub last_ms: f64,
     /// Operator-specific execution details.
     pub text: String,
+    /// The method to which the node has switched because its estimate was wrong.
+    pub switched_to: Option<String>,
 }
 
 /// Looks up the runtime statistics of a plan node.

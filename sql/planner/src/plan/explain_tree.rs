@@ -107,6 +107,9 @@ impl ExplainStep {
                     format_estimate(measured.rows as f64 / loops),
                     measured.loops
                 );
+                if let Some(method) = &measured.switched_to {
+                    let _ = write!(text, " (switched to {method})");
+                }
             }
         }
         text

@@ -210,17 +210,20 @@ fn collect_used(plan: &LogicalPlan, used: &mut dyn FnMut(&Expr, ColumnId)) {
 
 /// Replaces outer columns by parameters throughout a plan.
 pub fn bind_outer(plan: &mut LogicalPlan, slots: &[(ColumnId, usize)]) {
-    for_all_exprs_mut(plan, &mut |expr| {
-        let original = std::mem::replace(expr, Expr::null());
-        *expr = original.transform(&mut |part| match part {
-            Expr::Column { index, name, field_type, coercibility } => {
-                match slots.iter().find(|(id, _)| *id == index) {
-                    Some((_, slot)) => Expr::Param { index: *slot, field_type, coercibility },
-                    None => Expr::Column { index, name, field_type, coercibility },
-                }
+    for_all_exprs_mut(plan, &mut |expr| bind_columns(expr, slots));
+}
+
+/// Replaces some columns of an expression by parameters.
+pub fn bind_columns(expr: &mut Expr, slots: &[(ColumnId, usize)]) {
+    let original = std::mem::replace(expr, Expr::null());
+    *expr = original.transform(&mut |part| match part {
+        Expr::Column { index, name, field_type, coercibility } => {
+            match slots.iter().find(|(id, _)| *id == index) {
+                Some((_, slot)) => Expr::Param { index: *slot, field_type, coercibility },
+                None => Expr::Column { index, name, field_type, coercibility },
             }
-            other => other,
-        });
+        }
+        other => other,
     });
 }
 
@@ -258,15 +261,13 @@ pub fn locks_rows(plan: &LogicalPlan) -> bool {
     any_lock(plan, |_| true)
 }
 
-/// Returns whether an expression's value may differ between evaluations for the same row. `LAST_INSERT_ID()`
-/// does not count, because the rows that a statement inserts do not affect it.
+/// Returns whether an expression's value may differ between evaluations for the same row.
 pub fn varies(expr: &Expr) -> bool {
     expr.any_call(&call_varies)
 }
 
 fn call_varies(call: &Call) -> bool {
     call.func.volatility == Volatility::Volatile
-        && !(call.func.name == "last_insert_id" && call.args.is_empty())
 }
 
 /// Like [`varies`], but disregards the calls of stored functions that satisfy `is_exempt`.

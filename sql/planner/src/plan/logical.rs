@@ -320,6 +320,7 @@ pub enum LockWaitPolicy {
 pub enum JoinKind {
     Inner,
     Left,
+    /// Occurs only in physical plans, as a left join whose hash table holds the nullable side.
     Right,
     /// Left rows with a match.
     Semi,
@@ -343,6 +344,8 @@ pub struct LogicalJoin {
     pub schema: SchemaRef,
     /// `STRAIGHT_JOIN`: the left side is read first.
     pub straight: bool,
+    /// Whether the choice of the join order relies on looking up the right side by the left rows.
+    pub looks_up: bool,
 }
 
 /// Grouping and aggregation.
@@ -353,6 +356,20 @@ pub struct LogicalAggregate {
     pub group: Vec<Expr>,
     pub calls: Vec<BoundAggregateCall>,
     pub schema: SchemaRef,
+}
+
+impl LogicalAggregate {
+    /// Creates an aggregate whose grouping expressions are output as `keys`.
+    pub fn new(
+        input: LogicalPlan,
+        group: Vec<Expr>,
+        keys: Vec<OutputColumn>,
+        calls: Vec<BoundAggregateCall>,
+    ) -> Self {
+        let schema =
+            Schema::new(keys.into_iter().chain(calls.iter().map(|call| call.output.clone())).collect());
+        LogicalAggregate { input: Box::new(input), group, calls, schema }
+    }
 }
 
 /// One aggregate function of a query block.
@@ -492,6 +509,27 @@ pub struct LogicalApply {
     pub bindings: Vec<(ColumnId, usize)>,
     /// The outer columns, then the subquery's value or the inner columns.
     pub schema: SchemaRef,
+    /// The equivalent join, which takes over if there are many more outer rows than estimated. Its right side
+    /// is not a child of this node.
+    pub fallback: Option<Box<SubqueryJoin>>,
+}
+
+/// A subquery in the form of a join with the outer rows.
+#[derive(Debug, Clone)]
+pub struct SubqueryJoin {
+    pub kind: JoinKind,
+    /// The subquery without its correlated conditions.
+    pub right: LogicalPlan,
+    pub conditions: Vec<Expr>,
+    /// The value of a scalar subquery, over the columns of both sides.
+    pub value: Option<Expr>,
+}
+
+impl SubqueryJoin {
+    /// Returns the ids of the columns that the conditions and the value read.
+    pub fn columns(&self) -> impl Iterator<Item = ColumnId> {
+        self.conditions.iter().chain(&self.value).flat_map(Expr::columns)
+    }
 }
 
 impl LogicalPlan {

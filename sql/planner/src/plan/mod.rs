@@ -14,6 +14,7 @@ pub mod privileges;
 mod query_block;
 pub mod range;
 pub mod schema;
+pub(crate) mod two_stage;
 
 pub use dml::{
     Assignment, DeletePlan, DmlTarget, InsertPlan, InsertSource, InsertTarget, InsertValue, UpdatePlan,

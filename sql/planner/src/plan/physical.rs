@@ -163,6 +163,21 @@ pub struct KeyRead {
     pub conditions: AccessConditions,
 }
 
+/// The other keys by which a reader can find its rows. See "Plans that recover" in
+/// `docs/architecture/executor.md`.
+#[derive(Debug)]
+pub struct ScanFallback {
+    pub access: TableAccess,
+    /// The number of keys that the reader examines before it counts those of `reads`.
+    pub keys_max: usize,
+    pub reads: Vec<KeyRead>,
+    /// All conditions on the table. Those of the reader's own ranges come first, so that the others see no
+    /// row that they would not have seen anyway.
+    pub filter: Vec<Expr>,
+    /// The order that the reader provides, or nothing.
+    pub order: Vec<SortKey>,
+}
+
 /// An index lookup: scans an index for handles, then fetches their rows.
 #[derive(Debug, Clone)]
 pub struct IndexLookup {
@@ -287,8 +302,8 @@ pub struct IndexJoin {
     /// Inner, left, semi or anti.
     pub kind: JoinKind,
     pub outer: Box<PhysicalPlan>,
-    /// A reader, possibly below filters, projections and aggregates. Its access conditions are replaced by
-    /// the keys of each batch.
+    /// A reader, possibly below filters, projections, aggregates and the outer sides of index joins, or a
+    /// union of such plans. The access conditions of these readers are replaced by the keys of each batch.
     pub inner: Box<PhysicalPlan>,
     /// Expressions over the outer input that give the values of the reader's leading key columns.
     pub keys: Vec<Expr>,
@@ -297,6 +312,28 @@ pub struct IndexJoin {
     pub filter: Vec<Expr>,
     /// Whether each outer row becomes exactly one output row.
     pub is_one_to_one: bool,
+    pub fallback: Option<Arc<HashFallback>>,
+}
+
+/// The hash join that replaces an index join or an Apply once its lookups have cost as much as reading the
+/// whole inner side. The outer rows probe, so they keep their order. Costs are in scanned rows.
+#[derive(Debug, Clone)]
+pub struct HashFallback {
+    /// Inner, left, semi, anti or mark.
+    pub kind: JoinKind,
+    /// The whole inner side.
+    pub inner: PhysicalPlan,
+    pub on: Vec<(Expr, Expr)>,
+    /// Remaining conditions, over the concatenated columns of both inputs.
+    pub filter: Vec<Expr>,
+    /// The schema of the join's result.
+    pub joined: SchemaRef,
+    /// The expressions over that result which give the columns of the replaced operator, if they differ.
+    pub project: Option<Vec<Expr>>,
+    /// The cost of reading and hashing the inner side.
+    pub cost: f64,
+    /// The cost of looking up one key, or of starting one run of an Apply.
+    pub lookup_cost: f64,
 }
 
 /// An aggregation. Outputs the group columns followed by the calls.
@@ -371,6 +408,10 @@ pub struct PhysicalApply {
     pub kind: super::ApplyKind,
     /// Positions of outer columns and the parameter slots they fill.
     pub bindings: Vec<(usize, usize)>,
+    /// Whether `outer` has at most one row, so that the output has the order of `inner`, and a limit above
+    /// applies to `inner`.
+    pub follows_inner: bool,
+    pub fallback: Option<Arc<HashFallback>>,
 }
 
 impl PhysicalPlan {
@@ -383,6 +424,15 @@ impl PhysicalPlan {
             PhysicalNode::IndexReader(reader) => Some(&reader.access),
             PhysicalNode::IndexLookup(reader) => Some(&reader.access),
             PhysicalNode::VectorSearch(search) => Some(&search.access),
+            _ => None,
+        }
+    }
+
+    /// Returns the fallback of an index join or an Apply. Its inner side is not an input of this node.
+    pub fn hash_fallback_mut(&mut self) -> Option<&mut HashFallback> {
+        match &mut self.node {
+            PhysicalNode::IndexJoin(IndexJoin { fallback, .. })
+            | PhysicalNode::Apply(PhysicalApply { fallback, .. }) => fallback.as_mut().map(Arc::make_mut),
             _ => None,
         }
     }

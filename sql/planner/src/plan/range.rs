@@ -1,9 +1,13 @@
 //! Access conditions: the part of an index or table that a reader scans. They are stored as conditions rather
 //! than key ranges, so that a cached plan can compute its ranges from each execution's parameters.
 
+use std::sync::Arc;
+
 use rutile_expr::Expr;
 use rutile_schema::table::index_kind::spatial::Proximity;
 use rutile_types::Datum;
+
+use super::physical::ScanFallback;
 
 /// Conditions on the leading columns of a key. All columns before the last are fixed to points. The key of a
 /// non-unique index continues with the columns of the handle.
@@ -21,6 +25,8 @@ pub struct AccessConditions {
     pub skip: Option<Box<SkipScan>>,
     /// For a FULLTEXT index, the parameter slot of the search whose rows are read instead of any ranges.
     pub search: Option<usize>,
+    /// The other keys to try if these ranges hold far more than was estimated.
+    pub fallback: Option<Arc<ScanFallback>>,
 }
 
 /// A skip scan or loose index scan: seeks from one value of a key prefix to the next, and reads only some of

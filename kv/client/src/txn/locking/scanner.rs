@@ -189,6 +189,31 @@ impl LockScanner {
         if self.rest.is_none() { Ok(None) } else { self.read_page(limit.clamp(1, REQUEST_KEYS_MAX)).await }
     }
 
+    /// Locks and returns the whole range as the first page, if that takes no wait and at most `pairs_max`
+    /// pairs. Otherwise it leaves nothing locked, and the scan starts again. It needs range locks.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Locker::lock_keys`] does.
+    pub async fn try_only_page(&mut self, pairs_max: usize) -> Result<Option<Vec<LockedPair>>> {
+        let wait = self.options.wait;
+        self.set_wait(LockWait::NoWait);
+        let page = self.next_page(pairs_max + 1).await;
+        self.set_wait(wait);
+        match page.map(Option::unwrap_or_default) {
+            Ok(pairs) if self.rest.is_none() && pairs.len() <= pairs_max => return Ok(Some(pairs)),
+            Ok(_) | Err(Error::LockNoWait { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        self.rest = Some(self.range.clone());
+        self.give_back_page(Vec::new()).await.map(|()| None)
+    }
+
+    fn set_wait(&mut self, wait: LockWait) {
+        self.options.wait = wait;
+        self.waiter = Waiter::new(wait);
+    }
+
     /// Returns whether a scan [without gaps](LockScanner::without_gaps) had to wait for `key` of the last
     /// page.
     #[must_use]

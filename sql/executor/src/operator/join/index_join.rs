@@ -15,6 +15,7 @@ use rutile_types::Datum;
 use rutile_types::array::datum_at;
 use rutile_types::batch_size::{BATCH_BYTES_MAX, string_bytes};
 
+use super::fallback::AdaptiveJoin;
 use super::matcher::{JoinSpec, Matcher};
 use crate::operator;
 use crate::operator::demand::{self, Demand};
@@ -37,7 +38,8 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     }
     let tests_existence = !matches!(node.kind, JoinKind::Inner | JoinKind::Left);
     let may_fan_out = !tests_existence && !has_unique_inner(node);
-    let reads_ahead = !ctx.may_lock() || !node.outer.locks_rows();
+    // In a batch of another index join, the statement already holds later rows while it waits.
+    let reads_ahead = !ctx.may_lock() || !node.outer.locks_rows() || ctx.combines_ranges;
     let mut outer_ctx = if may_fan_out { ctx.with_fan_out() } else { ctx.clone() };
     if !reads_ahead && node.inner.locks_rows() && (ctx.properties.writes || !skips_locked_rows(&node.inner)) {
         outer_ctx = outer_ctx.paced();
@@ -54,6 +56,7 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
         outer = offset.discard_from(outer);
     }
     let first_rows = match ctx.rows_wanted {
+        _ if ctx.combines_ranges => FIRST_OUTER_ROWS,
         _ if ctx.may_lock() => FIRST_LOCKING_OUTER_ROWS,
         Some(rows) if may_fan_out => (rows as f64 / node.inner.rows.max(1.0)).ceil() as usize,
         Some(rows) if node.is_one_to_one => rows,
@@ -69,7 +72,14 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
         filter: &node.filter,
         probes_with_left: true,
     };
+    ctx.combines_ranges = false;
+    let adaptive = AdaptiveJoin::new(node.fallback.as_ref(), plan, (&node.outer, &node.inner), &ctx);
+    let watched = |outer| match &adaptive {
+        Some(join) => join.watch(outer, &node.keys),
+        None => outer,
+    };
     let mut lookups = Box::new(Lookups {
+        adaptive: adaptive.clone(),
         kind: node.kind,
         keys: node.keys.clone(),
         inner: (*node.inner).clone(),
@@ -81,7 +91,7 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     });
     if suits_parallel_jobs(node, &ctx) {
         let schema = node.outer.schema.arrow();
-        return Ok(parallel::flat_map(outer, INDEX_JOIN_OUTER_ROWS_MAX, &ctx, move |rows, ctx| {
+        return Ok(parallel::flat_map(watched(outer), INDEX_JOIN_OUTER_ROWS_MAX, &ctx, move |rows, ctx| {
             let mut lookups = lookups.clone();
             lookups.ctx = ctx.clone();
             let chunks = chunks(rows, Arc::clone(&schema), INDEX_JOIN_OUTER_ROWS_MAX, true, None);
@@ -89,7 +99,7 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
         }));
     }
     let first_rows = first_rows.clamp(1, FIRST_OUTER_ROWS);
-    let chunks = chunks(outer, node.outer.schema.arrow(), first_rows, reads_ahead, outer_ctx.demand);
+    let chunks = watched(chunks(outer, node.outer.schema.arrow(), first_rows, reads_ahead, outer_ctx.demand));
     Ok(chunks.map(move |chunk| lookups.join(chunk?)).try_flatten().boxed())
 }
 
@@ -178,12 +188,13 @@ fn has_partitions(inner: &PhysicalPlan) -> bool {
     }
 }
 
-/// Returns the key by which the inner side is read.
+/// Returns the key by which the inner side is read, if it has only one table.
 fn inner_key(inner: &PhysicalPlan) -> Option<&Arc<IndexInfo>> {
     let index = match &inner.node {
         PhysicalNode::TableReader(reader) => reader.access.table.primary()?,
         PhysicalNode::IndexReader(reader) => &reader.index,
         PhysicalNode::IndexLookup(reader) => &reader.index,
+        PhysicalNode::IndexJoin(_) | PhysicalNode::Union { .. } => return None,
         _ => return inner_key(inner.inputs().into_iter().next()?),
     };
     Some(index)
@@ -199,6 +210,7 @@ fn has_unique_inner(node: &IndexJoin) -> bool {
 fn group_columns(inner: &PhysicalPlan) -> Option<usize> {
     match &inner.node {
         PhysicalNode::Aggregate(aggregate) => Some(aggregate.group.len()),
+        PhysicalNode::IndexJoin(_) | PhysicalNode::Union { .. } => None,
         _ => group_columns(inner.inputs().into_iter().next()?),
     }
 }
@@ -264,6 +276,7 @@ struct Lookups {
     first_row_decides: bool,
     originals: Option<OriginalNodes>,
     matcher: Arc<Matcher>,
+    adaptive: Option<Arc<AdaptiveJoin>>,
     ctx: ExecContext,
 }
 
@@ -271,6 +284,9 @@ impl Lookups {
     /// Joins a batch of outer rows. If the batch has a single row, its inner rows are streamed, so that
     /// reading them can stop early.
     fn join(&mut self, chunk: RecordBatch) -> Result<RowStream> {
+        if let Some(joined) = self.adaptive.as_ref().and_then(|join| join.join(&chunk)) {
+            return joined;
+        }
         let ctx = &self.ctx;
         let matcher = Arc::clone(&self.matcher);
         // The keys of a batch also narrow the partition pruning, which the next batch must not inherit.
@@ -300,9 +316,14 @@ impl Lookups {
                 Ok(joined.try_flatten().boxed())
             }
             _ => {
-                let rows = operator::open(inner, &ctx.without_demand().combining_ranges(inner))?;
+                let rows = operator::open(inner, &ctx.without_demand().for_lookup_batch(inner))?;
+                let adaptive = self.adaptive.clone();
                 let joined = async move {
                     let table = matcher.read_table(rows).await?;
+                    if let Some(join) = adaptive {
+                        // Frequent keys find more rows than the average.
+                        join.spend(0, table.len() as u64);
+                    }
                     matcher.probe(&table, chunk).map(futures::stream::iter)
                 };
                 Ok(futures::stream::once(joined).try_flatten().boxed())
@@ -350,7 +371,7 @@ pub(crate) fn lookup_keys(keys: &[Expr], rows: &[RecordBatch], ctx: &ExecContext
     Ok(values)
 }
 
-/// Sets the lookup keys of the reader below a chain of operators.
+/// Sets the lookup keys of the readers on the inner side of an index join.
 pub(crate) fn set_keys(chain: &mut PhysicalPlan, keys: Vec<Vec<Datum>>) -> Result<()> {
     let (access, index, conditions) = match &mut chain.node {
         PhysicalNode::Filter { input, .. } | PhysicalNode::Project { input, .. } => {
@@ -358,6 +379,10 @@ pub(crate) fn set_keys(chain: &mut PhysicalPlan, keys: Vec<Vec<Datum>>) -> Resul
         }
         PhysicalNode::Aggregate(aggregate) => return set_keys(&mut aggregate.input, keys),
         PhysicalNode::Gather(gather) => return set_keys(&mut gather.input, keys),
+        PhysicalNode::IndexJoin(join) => return set_keys(&mut join.outer, keys),
+        PhysicalNode::Union { inputs } => {
+            return inputs.iter_mut().try_for_each(|input| set_keys(input, keys.clone()));
+        }
         PhysicalNode::TableReader(reader) => (&mut reader.access, None, &mut reader.conditions),
         PhysicalNode::IndexReader(reader) => {
             (&mut reader.access, Some(&reader.index), &mut reader.conditions)

@@ -80,6 +80,12 @@ pub(super) struct Table {
     _memory: Reservation,
 }
 
+impl Table {
+    pub(super) fn len(&self) -> usize {
+        self.rows.num_rows()
+    }
+}
+
 impl Matcher {
     pub(super) fn new(spec: &JoinSpec<'_>, schema: SchemaRef, ctx: &ExecContext) -> Arc<Matcher> {
         let JoinSpec { kind, left, right, on, null_equal, filter, probes_with_left } = *spec;

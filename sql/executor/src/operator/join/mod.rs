@@ -4,6 +4,7 @@
 
 pub mod apply;
 mod block_loop;
+mod fallback;
 mod hash_index;
 pub mod index_join;
 mod matcher;

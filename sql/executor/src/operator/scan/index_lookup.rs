@@ -26,6 +26,7 @@ use rutile_schema::table::index_kind::{handle_of_entry, spatial};
 use rutile_schema::table::row::{row_key, table_of_key};
 use rutile_types::index_key;
 
+use super::fallback::AdaptiveScan;
 use super::key_ranges::SpatialSearch;
 use super::paged_scan::PagedScan;
 use super::reader::row_limit;
@@ -93,7 +94,7 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
         decoder,
         sources,
         fetch: RowFetch::default(),
-        coprocessor_rows: None,
+        filtered_rows: None,
         may_push_down,
         keys_read: 0,
         node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
@@ -101,6 +102,7 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
         ctx: ctx.clone(),
         remaining: row_limit(bounds),
         seen: may_repeat.then(KeySet::default),
+        adaptive: AdaptiveScan::new(&reader.conditions, None, ctx),
     });
     Ok(futures::stream::try_unfold(state, |mut state| async move {
         Ok(state.next().await?.map(|batch| (batch, state)))
@@ -144,8 +146,9 @@ struct IndexLookupState {
     sources: VecDeque<KeySource>,
     /// Fetches the rows of the last page of entries.
     fetch: RowFetch,
-    /// The rows of the last page of entries, if the coprocessor reads them.
-    coprocessor_rows: Option<RowStream>,
+    /// The rows of the last page of entries if the coprocessor reads them, or all remaining rows if another
+    /// index has taken over.
+    filtered_rows: Option<RowStream>,
     /// Whether the coprocessor may read the rows, which requires that their order does not matter.
     may_push_down: bool,
     keys_read: usize,
@@ -156,16 +159,17 @@ struct IndexLookupState {
     remaining: usize,
     /// The row keys already returned, if a row can be found more than once.
     seen: Option<KeySet>,
+    adaptive: Option<Box<AdaptiveScan>>,
 }
 
 impl IndexLookupState {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         while self.remaining > 0 {
             self.ctx.statement.check_cancelled()?;
-            if let Some(rows) = &mut self.coprocessor_rows {
+            if let Some(rows) = &mut self.filtered_rows {
                 match rows.try_next().await? {
-                    None => self.coprocessor_rows = None,
-                    batch => return Ok(batch),
+                    None => self.filtered_rows = None,
+                    Some(batch) => return Ok(Some(self.within_limit(batch))),
                 }
             }
             let is_at_end =
@@ -175,27 +179,43 @@ impl IndexLookupState {
             }
             let view = self.ctx.view(self.as_of.as_deref()).await?;
             if self.fetch.is_empty() {
+                if self.adaptive.as_ref().is_some_and(|scan| scan.is_due()) {
+                    let schema = self.decoder.schema();
+                    let switch =
+                        AdaptiveScan::try_switch(&mut self.adaptive, schema, self.node, &view, &self.ctx);
+                    self.filtered_rows = Box::pin(switch).await?;
+                    if self.filtered_rows.is_some() {
+                        self.sources.clear();
+                        continue;
+                    }
+                }
                 let Some(mut slots) = self.next_keys(&view).await? else { break };
+                if let Some(scan) = &mut self.adaptive {
+                    slots.iter().for_each(|(key, _)| scan.record(key, &Bytes::new()));
+                }
                 if let Some(seen) = &mut self.seen {
                     slots = remove_seen(slots, seen)?;
                     Box::pin(seen.spill_if_needed()).await?;
                 }
-                self.coprocessor_rows = self.read_via_coprocessor(&slots, &view);
-                if self.coprocessor_rows.is_none() {
+                self.filtered_rows = self.read_via_coprocessor(&slots, &view);
+                if self.filtered_rows.is_none() {
                     self.fetch = RowFetch::from_slots(slots);
                 }
             }
             let Some(rows) = self.fetch.next(&view).await? else { continue };
             let batch = batch::filter(self.decoder.decode(&rows)?, &self.filter, &self.ctx.eval)?;
-            if batch.num_rows() > self.remaining {
-                return Ok(Some(batch.slice(0, std::mem::take(&mut self.remaining))));
-            }
             if batch.num_rows() > 0 {
-                self.remaining -= batch.num_rows();
-                return Ok(Some(batch));
+                return Ok(Some(self.within_limit(batch)));
             }
         }
         Ok(None)
+    }
+
+    /// Counts the rows of a batch towards the limit, and removes those beyond it.
+    fn within_limit(&mut self, batch: RecordBatch) -> RecordBatch {
+        let len = batch.num_rows().min(self.remaining);
+        self.remaining -= len;
+        if len < batch.num_rows() { batch.slice(0, len) } else { batch }
     }
 
     /// Reads the rows of many keys with a coprocessor request. Returns `None` if they must be fetched with

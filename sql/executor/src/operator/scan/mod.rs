@@ -3,6 +3,7 @@
 pub mod batch_point_get;
 mod descending;
 pub(crate) mod expected_reads;
+mod fallback;
 pub(crate) mod full_text;
 pub mod gather;
 pub mod index_lookup;

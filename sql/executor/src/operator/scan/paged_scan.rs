@@ -77,6 +77,12 @@ impl PagedScan {
         self
     }
 
+    /// Sets the number of pairs in the first page.
+    pub(super) fn with_first_page(mut self, pairs: usize) -> Self {
+        self.settings.first_page = Some(pairs);
+        self
+    }
+
     /// Asks for the rows of the scanned index entries from now on, or no longer. See
     /// [`PagedScan::take_rows`].
     pub(super) fn set_row_lookup(&mut self, lookup: Option<RowLookup>) {

@@ -1,7 +1,7 @@
 //! Table scan and covering index scan: reads key ranges and decodes their pairs page by page.
 //!
 //! A scan whose filter has rejected many rows was misestimated, and leaves the rest of its ranges to the
-//! coprocessor.
+//! coprocessor, unless it can [switch to another index](super::fallback).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use rutile_error::Result;
 use rutile_expr::{Expr, batch};
 use rutile_operators::store_plan::{StorePlan, StoreStep};
 use rutile_planner::plan::AsOf;
-use rutile_planner::plan::physical::{IndexReader, PhysicalPlan, TableAccess, TableReader};
+use rutile_planner::plan::physical::{IndexReader, PhysicalPlan, ScanFallback, TableAccess, TableReader};
 use rutile_proto::key::KeyRange;
 use rutile_schema::model::HandleKind;
 use rutile_schema::table::index::key_part;
@@ -22,6 +22,7 @@ use rutile_types::index_key;
 use rutile_types::scan::PREFIX_LEN;
 
 use super::descending::{DescendingScan, Windows};
+use super::fallback::AdaptiveScan;
 use super::paged_scan::PagedScan;
 use super::row_batch::{BatchDecoder, FEW_ROWS};
 use super::row_fetch::RowFetch;
@@ -45,7 +46,10 @@ pub(crate) fn open_table(reader: &TableReader, plan: &PhysicalPlan, ctx: &ExecCo
             RowSource::Ranges(pages.for_demand(bounds, !reader.filter.is_empty(), ctx))
         }
     };
-    Ok(open(rows, decoder, &reader.access, &reader.filter, bounds, plan, ctx))
+    let mut state = ReaderState::new(rows, decoder, &reader.access, &reader.filter, node_key(plan, ctx), ctx);
+    state.remaining = row_limit(bounds);
+    state.adaptive = AdaptiveScan::new(&reader.conditions, None, ctx);
+    Ok(state.into_rows())
 }
 
 pub(crate) fn open_index(reader: &IndexReader, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
@@ -55,34 +59,27 @@ pub(crate) fn open_index(reader: &IndexReader, plan: &PhysicalPlan, ctx: &ExecCo
         BatchDecoder::for_index_entries(&reader.access, &reader.index, plan.schema.arrow(), &ctx.eval);
     let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, decoder.keys_only());
     let rows = RowSource::Ranges(pages.for_demand(bounds, !reader.filter.is_empty(), ctx));
-    Ok(open(rows, decoder, &reader.access, &reader.filter, bounds, plan, ctx))
+    let mut state = ReaderState::new(rows, decoder, &reader.access, &reader.filter, node_key(plan, ctx), ctx);
+    state.remaining = row_limit(bounds);
+    state.adaptive = AdaptiveScan::new(&reader.conditions, Some(&reader.index), ctx);
+    Ok(state.into_rows())
 }
 
-fn open(
-    rows: RowSource,
-    decoder: BatchDecoder,
-    access: &TableAccess,
-    filter: &[Expr],
-    bounds: Option<Bounds>,
-    plan: &PhysicalPlan,
+/// Returns the rows with these keys that pass the filter of `fallback`. Statistics are attributed to `node`.
+pub(super) fn open_keys(
+    keys: Vec<Bytes>,
+    fallback: &ScanFallback,
+    schema: arrow::datatypes::SchemaRef,
+    node: usize,
     ctx: &ExecContext,
-) -> RowStream {
-    // The state is boxed because the stream moves it for each batch.
-    let state = Box::new(ReaderState {
-        rows,
-        decoder,
-        filter: filter.to_vec(),
-        node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
-        as_of: access.as_of.clone(),
-        ctx: ctx.clone(),
-        remaining: row_limit(bounds),
-        rejected: 0,
-        windows: None,
-    });
-    futures::stream::try_unfold(state, |mut state| async move {
-        Ok(state.next().await?.map(|batch| (batch, state)))
-    })
-    .boxed()
+) -> Result<RowStream> {
+    let decoder = BatchDecoder::for_rows(&fallback.access, schema, &ctx.eval, FEW_ROWS)?;
+    let rows = RowSource::Keys(RowFetch::new(keys));
+    Ok(ReaderState::new(rows, decoder, &fallback.access, &fallback.filter, node, ctx).into_rows())
+}
+
+fn node_key(plan: &PhysicalPlan, ctx: &ExecContext) -> usize {
+    ctx.profile.as_ref().map_or(0, |profile| profile.key(plan))
 }
 
 /// Returns the maximum number of rows that a reader must produce.
@@ -122,7 +119,7 @@ pub(crate) fn single_rows(reader: &TableReader, ranges: &VecDeque<KeyRange>) -> 
 enum RowSource {
     Ranges(PagedScan),
     Keys(RowFetch),
-    /// The coprocessor's rows, which have passed the filter.
+    /// The rows of the coprocessor or of another index, which have passed the filter.
     Filtered(RowStream),
 }
 
@@ -139,9 +136,40 @@ struct ReaderState {
     rejected: usize,
     /// The windows in which a descending scan continues, once it has rejected too many rows.
     windows: Option<Windows>,
+    adaptive: Option<Box<AdaptiveScan>>,
 }
 
 impl ReaderState {
+    /// The state is boxed because the stream moves it for each batch.
+    fn new(
+        rows: RowSource,
+        decoder: BatchDecoder,
+        access: &TableAccess,
+        filter: &[Expr],
+        node: usize,
+        ctx: &ExecContext,
+    ) -> Box<ReaderState> {
+        Box::new(ReaderState {
+            rows,
+            decoder,
+            filter: filter.to_vec(),
+            node,
+            as_of: access.as_of.clone(),
+            ctx: ctx.clone(),
+            remaining: usize::MAX,
+            rejected: 0,
+            windows: None,
+            adaptive: None,
+        })
+    }
+
+    fn into_rows(self: Box<Self>) -> RowStream {
+        futures::stream::try_unfold(self, |mut state| async move {
+            Ok(state.next().await?.map(|batch| (batch, state)))
+        })
+        .boxed()
+    }
+
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         while self.remaining > 0 && !self.is_at_end() {
             self.ctx.statement.check_cancelled()?;
@@ -168,10 +196,23 @@ impl ReaderState {
     /// Returns the rows of the next page that pass the filter.
     async fn read(&mut self) -> Result<Option<RecordBatch>> {
         let view = self.ctx.view(self.as_of.as_deref()).await?;
+        if self.adaptive.as_ref().is_some_and(|scan| scan.is_due()) {
+            let switch = AdaptiveScan::try_switch(
+                &mut self.adaptive,
+                self.decoder.schema(),
+                self.node,
+                &view,
+                &self.ctx,
+            );
+            if let Some(rows) = Box::pin(switch).await? {
+                self.rows = RowSource::Filtered(rows);
+            }
+        }
         if (self.rejected > REJECTED_ROWS_MAX || self.windows.is_some())
             && let Some(rows) = self.continue_in_coprocessor(&view)
         {
             self.rows = RowSource::Filtered(rows);
+            self.adaptive = None;
         }
         let pairs = match &mut self.rows {
             RowSource::Ranges(pages) => pages.next(&view, &self.ctx).await?,
@@ -179,6 +220,9 @@ impl ReaderState {
             RowSource::Filtered(rows) => return rows.try_next().await,
         };
         let Some(pairs) = pairs else { return Ok(None) };
+        if let Some(scan) = &mut self.adaptive {
+            pairs.iter().for_each(|pair| scan.record(&pair.key, &pair.value));
+        }
         let batch = batch::filter(self.decoder.decode(&pairs)?, &self.filter, &self.ctx.eval)?;
         self.rejected += pairs.len() - batch.num_rows();
         if self.rejected > REJECTED_DESCENDING_ROWS_MAX

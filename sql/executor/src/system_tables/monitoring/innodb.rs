@@ -12,7 +12,7 @@ use rutile_types::{Datum, FieldType, MysqlType};
 use super::NamedRow;
 use crate::context::StatementContext;
 use crate::system_tables::request::TableRequest;
-use crate::system_tables::{next_auto_id, sizes, string, timestamp_from_micros, uint};
+use crate::system_tables::{next_auto_ids, sizes, string, timestamp_from_micros, uint};
 
 /// InnoDB counts the columns `DB_ROW_ID`, `DB_TRX_ID` and `DB_ROLL_PTR` in `N_COLS`.
 const HIDDEN_COLUMNS: usize = 3;
@@ -210,9 +210,11 @@ async fn sized_tables<'a>(
 pub async fn table_status(request: &TableRequest<'_>) -> Result<Vec<NamedRow>> {
     let tables = sized_tables(request, ["CLUST_INDEX_SIZE", "OTHER_INDEX_SIZE"]).await?;
     let mut rows = Vec::new();
+    let counted: Vec<&TableInfo> =
+        tables.iter().filter(|_| request.reads("AUTOINC")).map(|(_, table, _)| *table).collect();
+    let mut next_ids = next_auto_ids(&counted, request.ctx).await?.into_iter();
     for (database, table, [count, data_pages, index_pages]) in tables {
-        let needs_auto_id = table.auto_column().is_some() && request.reads("AUTOINC");
-        let auto_id = if needs_auto_id { next_auto_id(table, request.ctx).await?.max(1) } else { 0 };
+        let auto_id = next_ids.next().flatten().unwrap_or(0);
         rows.push(vec![
             ("TABLE_ID", uint(table.id.0 as u64)),
             ("NAME", string(format!("{}/{}", database.name, table.name))),

@@ -19,6 +19,9 @@ const fn stable(name: &'static str, scalar: crate::expr::ScalarFn) -> ScalarFunc
     ScalarFunction::with_nulls(name, scalar).volatility(Volatility::Stable)
 }
 
+/// `LAST_INSERT_ID()` in a statement that does not assign it.
+pub static UNCHANGED_INSERT_ID: ScalarFunction = stable("last_insert_id", last_insert_id);
+
 pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(stable("database", database), 0, 0, &[], ret::system_text),
     FunctionEntry::fixed(stable("user", user), 0, 0, &[], ret::system_text),

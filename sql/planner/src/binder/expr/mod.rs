@@ -460,6 +460,10 @@ impl Binder<'_> {
                 let account = Expr::literal(Datum::String(format!("{}@{}", definer.0, definer.1)), ty);
                 return self.call("system_value", vec![account]);
             }
+            "last_insert_id" if args.is_empty() => {
+                self.properties.add(registry::side_effect(&name));
+                return self.variables.bind_insert_id(self.builder());
+            }
             "any_value" if args.len() == 1 => {
                 self.facts.record_any_value(&args[0]);
                 let value = args.swap_remove(0);

@@ -254,6 +254,7 @@ pub(in crate::binder) fn compute_join_keys(
         filter: Vec::new(),
         schema: Schema::empty(),
         straight: false,
+        looks_up: false,
     };
     join.schema = join_schema(&join);
     LogicalPlan::Join(join)
@@ -323,7 +324,7 @@ fn append_to_side(
         let has_sources = |side: &LogicalPlan| sources.iter().all(|id| side.schema().contains(*id));
         let side = match join.kind {
             JoinKind::Inner | JoinKind::Left if has_sources(&join.left) => Some(&mut *join.left),
-            JoinKind::Inner | JoinKind::Right if has_sources(&join.right) => Some(&mut *join.right),
+            JoinKind::Inner if has_sources(&join.right) => Some(&mut *join.right),
             _ => None,
         };
         if let Some(side) = side {

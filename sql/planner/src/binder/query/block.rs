@@ -110,7 +110,7 @@ impl<'b> BlockPlanner<'b> {
             let mut flags = Vec::new();
             if rollup && let LogicalPlan::Aggregate(aggregate) = &plan {
                 let (rolled, flag_exprs, rollup_order) =
-                    roll_up(self.ids, self.facts, aggregate.clone(), keys.len())?;
+                    roll_up(self.builder.eval(), self.ids, self.facts, aggregate.clone(), keys.len())?;
                 plan = rolled;
                 flags = flag_exprs;
                 if !windows.used.is_empty() {

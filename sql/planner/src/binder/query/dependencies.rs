@@ -55,7 +55,6 @@ fn collect_equalities(ctes: &Ctes, plan: &LogicalPlan, dependencies: &mut Vec<(C
         }
         LogicalPlan::Join(join) => {
             let (preserved, nullable) = match join.kind {
-                JoinKind::Right => (&join.right, Some(&join.left)),
                 JoinKind::Left => (&join.left, Some(&join.right)),
                 _ => (&join.left, None),
             };

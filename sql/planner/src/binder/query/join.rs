@@ -12,7 +12,8 @@ use crate::plan::exprs::{append_columns, column_expr, free_columns, varies, with
 use crate::plan::logical::{JoinKind, LogicalApply, LogicalJoin, LogicalPlan};
 use crate::plan::schema::Schema;
 
-/// Joins two bound sides; the columns of an outer join's inner side become nullable.
+/// Joins two bound sides; the columns of an outer join's inner side become nullable. A right join becomes a
+/// left join with its sides swapped.
 pub(in crate::binder) fn join(
     left: BoundFrom,
     right: BoundFrom,
@@ -34,29 +35,24 @@ pub(in crate::binder) fn join(
     columns[schema_part].iter_mut().for_each(|column| column.ty.not_null = false);
     scope.columns[scope_part].iter_mut().for_each(|column| column.column.ty.not_null = false);
     let schema = Schema::new(columns);
-    let left = left.plan;
-    let right = right.plan;
-    let references = |plan: &LogicalPlan, other: &LogicalPlan| {
-        free_columns(plan).iter().flat_map(Expr::columns).any(|id| other.schema().contains(id))
+    let (kind, left, right) = match kind {
+        JoinKind::Right => (JoinKind::Left, Box::new(right.plan), Box::new(left.plan)),
+        _ => (kind, Box::new(left.plan), Box::new(right.plan)),
     };
-    let is_lateral = match kind {
-        JoinKind::Right => references(&left, &right),
-        _ => references(&right, &left),
+    let is_lateral = free_columns(&right).iter().flat_map(Expr::columns).any(|id| left.schema().contains(id));
+    let plan = if is_lateral {
+        LogicalPlan::Apply(LogicalApply {
+            outer: left,
+            inner: Box::new(with_filter(*right, filter)),
+            kind: ApplyKind::Rows { optional: kind != JoinKind::Inner },
+            bindings: Vec::new(),
+            schema,
+            fallback: None,
+        })
+    } else {
+        LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight, looks_up: false })
     };
-    if is_lateral {
-        let (outer, inner) = if kind == JoinKind::Right { (right, left) } else { (left, right) };
-        let outer = Box::new(outer);
-        let inner = Box::new(with_filter(inner, filter));
-        let kind = ApplyKind::Rows { optional: kind != JoinKind::Inner };
-        let plan = LogicalPlan::Apply(LogicalApply { outer, inner, kind, bindings: Vec::new(), schema });
-        return Ok(BoundFrom { plan, scope });
-    }
-    let left = Box::new(left);
-    let right = Box::new(right);
-    Ok(BoundFrom {
-        plan: LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight }),
-        scope,
-    })
+    Ok(BoundFrom { plan, scope })
 }
 
 /// Binds a join whose condition has correlated subqueries. Each is evaluated on the side that provides

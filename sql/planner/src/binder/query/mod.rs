@@ -155,7 +155,15 @@ impl Binder<'_> {
         let schema = left.schema().clone();
         let left = Box::new(left);
         let right = Box::new(right);
-        let joined = LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight: false });
+        let joined = LogicalPlan::Join(LogicalJoin {
+            kind,
+            left,
+            right,
+            filter,
+            schema,
+            straight: false,
+            looks_up: false,
+        });
         if !all && keeps_coercibility {
             return Ok(joined);
         }

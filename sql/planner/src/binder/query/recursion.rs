@@ -254,11 +254,7 @@ fn check_recursive_reference(name: &str, number: usize, plan: &LogicalPlan) -> R
             Err(Error::RecursionWithAggregate { name: name() })
         }
         LogicalPlan::Join(join) => {
-            let is_inner_side = match join.kind {
-                JoinKind::Left => child_index == 1,
-                JoinKind::Right => child_index == 0,
-                _ => join.straight && child_index == 1,
-            };
+            let is_inner_side = child_index == 1 && (join.kind == JoinKind::Left || join.straight);
             if is_inner_side { Err(Error::CteRecursiveForbiddenJoinOrder { name: name() }) } else { Ok(true) }
         }
         _ => Ok(true),

@@ -35,6 +35,7 @@ impl PendingApply {
             kind: ApplyKind::Value(self.kind),
             bindings: Vec::new(),
             schema: Schema::new(columns),
+            fallback: None,
         })
     }
 }

@@ -13,9 +13,9 @@ use rutile_expr::{EvalContext, Expr};
 use super::path::{guessed_fraction, guessed_lookup_fraction, has_reliable_statistics};
 use crate::optimizer::access_path;
 use crate::optimizer::demand::{Demand, is_ordered_by};
-use crate::optimizer::index_join::{base_scan, find_lookup, hinted_method};
+use crate::optimizer::index_join::{Route, base_scan, find_lookup, hinted_method};
 use crate::optimizer::join_graph::{JoinGraph, JoinNode, Mask, NODES_MAX, count_nodes, is_reorderable};
-use crate::optimizer::nested_loop::{NestedLoops, Probe, outer_columns, request_index_join};
+use crate::optimizer::nested_loop::{NestedLoops, Probe, outer_columns};
 use crate::optimizer::rules::pull_up::{groupable_key, hashable_key};
 use crate::optimizer::rules::push_down::join_schema;
 use crate::plan::exprs::{any_lock, children, children_mut, locks_rows, replace, varies, with_filter};
@@ -45,29 +45,21 @@ const APPLY_RUNS_MAX: f64 = 10_000.0;
 const EXAMINED_PAIRS_MAX: usize = 1000;
 
 /// Plans all joins of a tree that contain locking reads. New parameter slots are allocated from `next_slot`.
-pub fn plan_joins(mut plan: LogicalPlan, eval: &EvalContext, next_slot: &mut usize) -> LogicalPlan {
+pub fn plan_joins(plan: LogicalPlan, eval: &EvalContext, next_slot: &mut usize) -> LogicalPlan {
     if !locks_rows(&plan) {
         return plan;
     }
-    to_left_joins(&mut plan);
     JoinPlanner { loops: NestedLoops::new(&plan, eval, next_slot) }.visit(plan, None)
 }
 
-/// Returns whether `outer` has few rows, and `inner` reads only ranges for each of them.
-pub fn probes_few_rows(outer: &LogicalPlan, inner: &LogicalPlan) -> bool {
-    footprint(outer).rows <= FEW_ROWS_MAX && footprint(inner).is_restricted()
+/// Returns whether a plan has so few rows that a locking subquery is better run for each of them.
+pub fn has_few_rows(plan: &LogicalPlan) -> bool {
+    footprint(plan).rows <= FEW_ROWS_MAX
 }
 
-/// Turns right joins into left joins.
-fn to_left_joins(plan: &mut LogicalPlan) {
-    if let LogicalPlan::Join(join) = plan
-        && join.kind == JoinKind::Right
-    {
-        std::mem::swap(&mut join.left, &mut join.right);
-        join.kind = JoinKind::Left;
-        join.schema = join_schema(join);
-    }
-    children_mut(plan).into_iter().for_each(to_left_joins);
+/// Returns whether a plan reads only ranges of its first table.
+pub fn reads_ranges(plan: &LogicalPlan) -> bool {
+    footprint(plan).is_restricted()
 }
 
 /// The estimated size of one execution of a plan.
@@ -388,6 +380,7 @@ impl JoinPlanner<'_> {
         };
         // An index join reads all matches of a semi join, and does not keep the order of a left join.
         let prefers_apply = match kind {
+            _ if base_scan(inner).is_none() && outer_rows <= FEW_ROWS_MAX => true,
             JoinKind::Inner => false,
             JoinKind::Left => is_ordered,
             _ => outer_rows <= FEW_ROWS_MAX,
@@ -416,7 +409,8 @@ impl JoinPlanner<'_> {
             let schema = plan.schema().clone();
             let left = Box::new(plan);
             let right = Box::new(right.clone());
-            let join = LogicalJoin { kind: *kind, left, right, filter, schema, straight: true };
+            let join =
+                LogicalJoin { kind: *kind, left, right, filter, schema, straight: true, looks_up: false };
             plan = with_filter(self.build_join(join, method), above);
             joined |= 1 << index;
         }
@@ -430,7 +424,11 @@ impl JoinPlanner<'_> {
         match method {
             Method::Lookup => {
                 above = defer_conditions_of_constant_row(&mut join);
-                request_index_join(&mut join.right);
+                join.looks_up = true;
+                let outer = Schema::new(outer_columns(&join.right, &join.filter));
+                if let Some(lookup) = find_lookup(&outer, &join.right, &join.filter) {
+                    lookup.route.impose_on(&mut join.right);
+                }
             }
             Method::Apply => match self.loops.begin_apply(&join) {
                 Some(Probe { plan, bindings }) => {
@@ -453,10 +451,25 @@ fn lookup_rows(kind: JoinKind, inner: &LogicalPlan, conditions: &[Expr]) -> Opti
     if !is_supported || !conditions.iter().any(|condition| hashable_key(condition, inner).is_some()) {
         return None;
     }
-    let scan = base_scan(inner)?;
     let lookup = find_lookup(&Schema::new(outer_columns(inner, conditions)), inner, conditions)?;
-    let fraction = guessed_lookup_fraction(scan, lookup.path.index.as_deref(), lookup.keys.len());
-    Some(if fraction > 0.0 { range_rows(scan, lookup.path.rows, fraction) } else { 1.0 })
+    Some(rows_along(&lookup.route, inner, lookup.keys.len()))
+}
+
+/// Returns the assumed number of rows that a lookup by `key_len` columns reads from its first tables.
+fn rows_along(route: &Route, plan: &LogicalPlan, key_len: usize) -> f64 {
+    match (route, plan) {
+        (Route::Table(path), LogicalPlan::Scan(scan)) => {
+            let fraction = guessed_lookup_fraction(scan, path.index.as_deref(), key_len);
+            if fraction > 0.0 { range_rows(scan, path.rows, fraction) } else { 1.0 }
+        }
+        (Route::Join(route), LogicalPlan::Join(join)) => {
+            rows_along(&route.first, if route.starts_right { &join.right } else { &join.left }, key_len)
+        }
+        (Route::Union(routes), LogicalPlan::Union { inputs, .. }) => {
+            routes.iter().zip(inputs).map(|(route, input)| rows_along(route, input, key_len)).sum()
+        }
+        _ => children(plan).into_iter().map(|input| rows_along(route, input, key_len)).sum(),
+    }
 }
 
 /// Moves the conditions that are not on the key out of the left scan of an index join, if that scan reads one

@@ -1,16 +1,24 @@
 //! Chooses the join algorithm: index join, hash join, merge join or nested loop join.
 
+use std::sync::Arc;
+
 use rutile_expr::Expr;
 
-use super::{RequiredProperties, node, plan_outer, plan_unordered, resolve_all, resolve_columns};
-use crate::optimizer::access_path::AccessPath;
+use super::{
+    RequiredProperties, plan_lookup_side, plan_outer, plan_unordered, project, resolve_all, resolve_columns,
+};
 use crate::optimizer::cardinality::Estimates;
 use crate::optimizer::demand::Demand;
-use crate::optimizer::index_join::{self, IndexJoinChoice, LOOKUP_ROWS_MAX};
-use crate::optimizer::join_order::streamed_cost;
+use crate::optimizer::index_join::{self, IndexJoinChoice, JoinRoute, LOOKUP_ROWS_MAX, LookupPath, Route};
+use crate::optimizer::join_graph::is_reorderable;
+use crate::optimizer::join_order::{hashing_cost, start_cost, streamed_cost};
 use crate::optimizer::key_order;
-use crate::plan::logical::{JoinKind, JoinMethod, LogicalJoin, LogicalPlan};
-use crate::plan::physical::{HashJoin, IndexJoin, LoopJoin, PhysicalNode, PhysicalPlan, ProbeLookup};
+use crate::optimizer::nested_loop::may_hash_instead;
+use crate::plan::exprs::{column_expr, locks_rows};
+use crate::plan::logical::{JoinKind, JoinMethod, LogicalApply, LogicalJoin, LogicalPlan, SubqueryJoin};
+use crate::plan::physical::{
+    HashFallback, HashJoin, IndexJoin, LoopJoin, PhysicalNode, PhysicalPlan, ProbeLookup,
+};
 use crate::plan::schema::{Schema, SchemaRef};
 use rutile_error::{Error, Result};
 
@@ -32,8 +40,13 @@ pub(super) fn join_node<'p>(
         JoinKind::Mark => join.schema.columns.last().cloned(),
         _ => None,
     };
-    let (mut plan, ordered) = pick_join(join, required, rows, estimates)?;
-    plan.rows = rows;
+    let (mut plan, ordered) = match &required.route {
+        Some(Route::Join(route)) => (routed_join(join, route, estimates)?, false),
+        _ => {
+            let (plan, ordered) = pick_join(join, required, rows, estimates)?;
+            (PhysicalPlan { rows, ..plan }, ordered)
+        }
+    };
     if mark.is_some() {
         plan.schema = Schema::new(plan.schema.columns.iter().cloned().chain(mark).collect());
     }
@@ -55,14 +68,20 @@ fn pick_join<'p>(
             && streamed_cost(left, &Demand { order: required.order.clone(), rows: *rows }).is_some()
     };
     let left_rows = estimates.rows(left).min(required.rows_wanted.filter(is_streamed).unwrap_or(f64::MAX));
-    let forwards = index_join::choose(*kind, (left, left_rows), right, filter, estimates);
+    let choose = |outer: (&'p LogicalPlan, f64), inner: &'p LogicalPlan| {
+        let is_candidate =
+            *kind != JoinKind::NullAwareAnti && (join.looks_up || is_lookup_candidate(*kind, inner));
+        is_candidate.then(|| index_join::choose(outer, inner, filter, estimates)).flatten()
+    };
+    let mut forwards = choose((left, left_rows), right);
+    if let Some(choice) = &mut forwards {
+        choice.is_required |= join.looks_up;
+    }
     // An inner join can be swapped to look up in the left table.
     let can_swap = *kind == JoinKind::Inner && !straight;
-    let backwards = can_swap
-        .then(|| index_join::choose(*kind, (right, estimates.rows(right)), left, filter, estimates))
-        .flatten();
+    let backwards = can_swap.then(|| choose((right, estimates.rows(right)), left)).flatten();
     let benefit = |choice: &Option<IndexJoinChoice>| match choice {
-        Some(choice) if choice.hinted => f64::MAX,
+        Some(choice) if choice.is_required => f64::MAX,
         Some(choice) => choice.saved,
         None => f64::MIN,
     };
@@ -74,13 +93,37 @@ fn pick_join<'p>(
     // An index join needs a hashable key to match the fetched rows with the outer rows.
     let has_hash_key =
         filter.iter().any(|part| matches!(hash_key(part, outer.schema(), inner.schema()), Some((false, _))));
-    if let Some(choice) = best.filter(|choice| has_hash_key && (choice.hinted || choice.saved > 0.0)) {
-        let inner = plan_lookup_side(inner, choice.lookup.path, estimates)?;
+    if let Some(choice) = best.filter(|choice| has_hash_key && (choice.is_required || choice.saved > 0.0)) {
         let (outer, ordered) = plan_outer(outer, required, rows, estimates)?;
-        let is_one_to_one = is_one_to_one(join, estimates);
-        return Ok((index_join(*kind, outer, inner, &choice.lookup.keys, filter, is_one_to_one)?, ordered));
+        return Ok((index_join(join, outer, inner, choice.lookup, estimates)?, ordered));
     }
     Ok((hash_or_loop(join, estimates)?, false))
+}
+
+/// Returns whether a side of a join may be looked up although the choice of the join order does not rely on
+/// it. If the side is a tree of the same join graph, that choice has already compared the alternatives.
+fn is_lookup_candidate(kind: JoinKind, side: &LogicalPlan) -> bool {
+    let is_tree = |plan: &LogicalPlan| matches!(plan, LogicalPlan::Join(join) if is_reorderable(join));
+    let is_in_graph = kind == JoinKind::Inner
+        && match side {
+            LogicalPlan::Filter { input, .. } => is_tree(input),
+            _ => is_tree(side),
+        };
+    index_join::base_scan(side).is_some() || !(is_in_graph || locks_rows(side))
+}
+
+/// Plans a join on the inner side of an index join. The keys lead to one of its sides, whose rows look up the
+/// other.
+fn routed_join<'p>(
+    join: &'p LogicalJoin,
+    route: &JoinRoute,
+    estimates: &Estimates<'p>,
+) -> Result<PhysicalPlan> {
+    let (first, second) =
+        if route.starts_right { (&join.right, &join.left) } else { (&join.left, &join.right) };
+    let first = plan_lookup_side(first, route.first.clone(), estimates)?;
+    let plan = index_join(join, first, second, route.second.clone(), estimates)?;
+    Ok(PhysicalPlan { rows: route.rows, ..plan })
 }
 
 /// Returns whether each left row of a join becomes exactly one output row.
@@ -95,43 +138,108 @@ fn is_one_to_one<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> bool {
         && !join.filter.iter().any(converts)
 }
 
-/// Plans the inner side of a join for lookups through `path`.
-fn plan_lookup_side<'p>(
-    side: &'p LogicalPlan,
-    path: AccessPath,
+/// Builds an index join from the planned `outer` side of `join` into its other side.
+fn index_join<'p>(
+    join: &'p LogicalJoin,
+    outer: PhysicalPlan,
+    inner_side: &'p LogicalPlan,
+    lookup: LookupPath,
     estimates: &Estimates<'p>,
 ) -> Result<PhysicalPlan> {
-    Ok(node(side, &RequiredProperties { path: Some(path), ..RequiredProperties::default() }, estimates)?.0)
+    let kind = join.kind;
+    let inner = plan_lookup_side(inner_side, lookup.route, estimates)?;
+    let JoinConditions { on, filter } = split_conditions(kind, &outer.schema, &inner.schema, &join.filter)?;
+    let keys = resolve_all(&lookup.keys, &outer.schema)?;
+    let schema = output_schema(kind, &outer.schema, &inner.schema);
+    let mut fallback = None;
+    if may_hash_instead(kind, inner_side, &join.filter) {
+        let mut joined = schema.columns.clone();
+        joined.extend(join.schema.columns.last().filter(|_| kind == JoinKind::Mark).cloned());
+        fallback = Some(Arc::new(HashFallback {
+            kind,
+            inner: with_columns(plan_unordered(inner_side, estimates)?, &inner.schema)?,
+            on: on.clone(),
+            filter: filter.clone(),
+            joined: Schema::new(joined),
+            project: None,
+            cost: hashing_cost(inner_side, estimates),
+            lookup_cost: lookup.cost,
+        }));
+    }
+    // A placeholder; the caller sets the real estimate.
+    let rows = outer.rows;
+    let is_one_to_one = is_one_to_one(join, estimates);
+    let outer = Box::new(outer);
+    let inner = Box::new(inner);
+    let node = IndexJoin { kind, outer, inner, keys, on, filter, is_one_to_one, fallback };
+    Ok(PhysicalPlan { node: PhysicalNode::IndexJoin(node), schema, rows })
 }
 
-/// Builds an index join that looks up the outer rows by `keys`.
-pub(super) fn index_join(
+/// Plans the hash join that may replace an Apply whose input has the columns of `outer`, and whose result
+/// those of `output`.
+pub(super) fn apply_fallback<'p>(
+    apply: &'p LogicalApply,
+    outer: &SchemaRef,
+    output: &SchemaRef,
+    estimates: &Estimates<'p>,
+) -> Result<Option<Arc<HashFallback>>> {
+    let Some(SubqueryJoin { kind, right, conditions, value }) = apply.fallback.as_deref() else {
+        return Ok(None);
+    };
+    let inner = plan_unordered(right, estimates)?;
+    let JoinConditions { on, filter } = split_conditions(*kind, outer, &inner.schema, conditions)?;
+    let (joined, project) = if *kind == JoinKind::Mark {
+        (Arc::clone(output), None)
+    } else {
+        let joined = output_schema(*kind, outer, &inner.schema);
+        let mut exprs: Vec<Expr> = output.columns.iter().map(column_expr).collect();
+        if let (Some(value), Some(last)) = (value, exprs.last_mut()) {
+            last.clone_from(value);
+        }
+        let exprs = resolve_all(&exprs, &joined)?;
+        (joined, Some(exprs))
+    };
+    let cost = hashing_cost(right, estimates);
+    let lookup_cost = start_cost(&apply.inner);
+    Ok(Some(Arc::new(HashFallback { kind: *kind, inner, on, filter, joined, project, cost, lookup_cost })))
+}
+
+/// Returns `plan` with its columns in the order of `schema`. That of a join depends on its algorithm.
+fn with_columns(plan: PhysicalPlan, schema: &SchemaRef) -> Result<PhysicalPlan> {
+    if plan.schema.ids().eq(schema.ids()) {
+        return Ok(plan);
+    }
+    let exprs: Vec<Expr> = schema.columns.iter().map(column_expr).collect();
+    project(plan, &exprs, Arc::clone(schema))
+}
+
+/// The conditions of a join whose outer rows probe.
+struct JoinConditions {
+    /// Pairs of hash keys, over the outer and over the inner columns.
+    on: Vec<(Expr, Expr)>,
+    /// The other conditions, over the concatenated columns.
+    filter: Vec<Expr>,
+}
+
+fn split_conditions(
     kind: JoinKind,
-    outer: PhysicalPlan,
-    inner: PhysicalPlan,
-    keys: &[Expr],
+    outer: &Schema,
+    inner: &Schema,
     conditions: &[Expr],
-    is_one_to_one: bool,
-) -> Result<PhysicalPlan> {
+) -> Result<JoinConditions> {
     let mut on = Vec::new();
     let mut rest = Vec::new();
     for condition in conditions {
-        match hash_key(condition, &outer.schema, &inner.schema) {
+        match hash_key(condition, outer, inner) {
             Some((false, pair)) if has_room_for_key(kind, on.len()) => on.push(pair),
             _ => rest.push(condition),
         }
     }
-    let joined_schema =
-        Schema::new(outer.schema.columns.iter().chain(&inner.schema.columns).cloned().collect());
-    let filter = resolve_all(rest, &joined_schema)?;
-    let keys = resolve_all(keys, &outer.schema)?;
-    let schema = output_schema(kind, &outer.schema, &inner.schema);
-    // A placeholder; `join_node` sets the real estimate.
-    let rows = outer.rows;
-    let outer = Box::new(outer);
-    let inner = Box::new(inner);
-    let node = PhysicalNode::IndexJoin(IndexJoin { kind, outer, inner, keys, on, filter, is_one_to_one });
-    Ok(PhysicalPlan { node, schema, rows })
+    if rest.is_empty() {
+        return Ok(JoinConditions { on, filter: Vec::new() });
+    }
+    let joined = Schema::new(outer.columns.iter().chain(&inner.columns).cloned().collect());
+    Ok(JoinConditions { on, filter: resolve_all(rest, &joined)? })
 }
 
 fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
@@ -141,17 +249,12 @@ fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<
     let mut left = plan_unordered(left, estimates)?;
     let mut right = plan_unordered(right, estimates)?;
     // The left side is the build side, so make it the smaller one.
-    if left.rows > right.rows
-        && !*straight
-        && matches!(kind, JoinKind::Inner | JoinKind::Left | JoinKind::Right)
-    {
+    if left.rows > right.rows && !*straight && matches!(kind, JoinKind::Inner | JoinKind::Left) {
         std::mem::swap(&mut left, &mut right);
         logical = (logical.1, logical.0);
-        kind = match kind {
-            JoinKind::Left => JoinKind::Right,
-            JoinKind::Right => JoinKind::Left,
-            other => other,
-        };
+        if kind == JoinKind::Left {
+            kind = JoinKind::Right;
+        }
     }
     let mut on = Vec::new();
     let mut null_on = Vec::new();
@@ -204,7 +307,9 @@ fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<
         }
         if join.discards_unmatched_probe_rows() && !null_equal && !join.is_merge_join {
             let (build, probe) = if build_right { (logical.1, logical.0) } else { logical };
-            join.lookup = lookup(build, probe, &join.build_and_probe().0.schema, conditions, estimates)?;
+            if is_lookup_candidate(kind, probe) {
+                join.lookup = lookup(&join, build, probe, conditions, estimates)?;
+            }
         }
         PhysicalNode::HashJoin(join)
     };
@@ -213,21 +318,20 @@ fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<
 
 /// Plans the alternative of looking up the probe side by the build side's rows.
 fn lookup<'p>(
+    join: &HashJoin,
     build: &'p LogicalPlan,
     probe: &'p LogicalPlan,
-    build_schema: &Schema,
     conditions: &[Expr],
     estimates: &Estimates<'p>,
 ) -> Result<Option<ProbeLookup>> {
-    let Some(lookup_path) = index_join::find_lookup(build.schema(), probe, conditions) else {
-        return Ok(None);
-    };
-    let rows_max = lookup_path.rows_max.min(LOOKUP_ROWS_MAX) as usize;
+    let Some(lookup) = index_join::find_lookup(build.schema(), probe, conditions) else { return Ok(None) };
+    let rows_max = lookup.lookups_per_scan(probe).min(LOOKUP_ROWS_MAX) as usize;
     if rows_max == 0 {
         return Ok(None);
     }
-    let plan = plan_lookup_side(probe, lookup_path.path, estimates)?;
-    let keys = resolve_all(&lookup_path.keys, build_schema)?;
+    let (planned_build, planned_probe) = join.build_and_probe();
+    let plan = with_columns(plan_lookup_side(probe, lookup.route, estimates)?, &planned_probe.schema)?;
+    let keys = resolve_all(&lookup.keys, &planned_build.schema)?;
     Ok(Some(ProbeLookup { plan: Box::new(plan), keys, rows_max }))
 }
 

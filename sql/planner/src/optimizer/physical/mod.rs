@@ -11,13 +11,14 @@ use rutile_expr::Expr;
 use rutile_operators::store_plan::aggregate::AggregatePhase;
 use rutile_schema::statistics::model::PSEUDO_ROWS;
 
-use self::join::join_node;
+use self::join::{apply_fallback, join_node};
 use super::access_path::{self, AccessPath};
 use super::cardinality::Estimates;
+use super::index_join::Route;
 use super::skip_scan::{self, Groups};
-use super::{demand, key_order};
+use super::{constant_table, demand, key_order};
 use crate::plan::ApplyKind;
-use crate::plan::exprs::locks_rows;
+use crate::plan::exprs::{locks_rows, varies};
 use crate::plan::logical::{
     BoundAggregateCall, LimitClause, LogicalAggregate, LogicalApply, LogicalCteRead, LogicalJsonTable,
     LogicalPlan, LogicalRecursion, LogicalScan, LogicalWindow, SortKey,
@@ -25,7 +26,7 @@ use crate::plan::logical::{
 use crate::plan::physical::{
     AggregateNode, BatchPointGet, IndexLookup, IndexReader, MemTable, PartitionPruning, PhysicalApply,
     PhysicalCteRead, PhysicalJsonTable, PhysicalNode, PhysicalPlan, PhysicalRecursion, PhysicalWindow,
-    PointGet, TableAccess, TableReader,
+    PointGet, ScanFallback, TableAccess, TableReader,
 };
 use crate::plan::schema::{Schema, SchemaRef};
 
@@ -47,6 +48,15 @@ fn plan_unordered<'p>(logical: &'p LogicalPlan, estimates: &Estimates<'p>) -> Re
     Ok(node(logical, &RequiredProperties::default(), estimates)?.0)
 }
 
+/// Plans the inner side of a join for lookups along `route`.
+fn plan_lookup_side<'p>(
+    side: &'p LogicalPlan,
+    route: Route,
+    estimates: &Estimates<'p>,
+) -> Result<PhysicalPlan> {
+    Ok(node(side, &RequiredProperties { route: Some(route), ..RequiredProperties::default() }, estimates)?.0)
+}
+
 /// The physical properties that a parent requests: a sort order and a row limit.
 #[derive(Default, Clone)]
 struct RequiredProperties {
@@ -61,14 +71,14 @@ struct RequiredProperties {
     locks_rows: bool,
     /// The values that an aggregate above needs, if it does not need all rows.
     groups: Option<Groups>,
-    /// The access path for the single table below, if it is already chosen.
-    path: Option<AccessPath>,
+    /// The way in which the keys of an index join reach the tables below, if this is its inner side.
+    route: Option<Route>,
 }
 
 impl RequiredProperties {
     /// Returns the properties for an input whose rows are all read, in any order.
     fn without_order_and_limit(&self) -> RequiredProperties {
-        RequiredProperties { path: self.path.clone(), ..RequiredProperties::default() }
+        RequiredProperties { route: self.route.clone(), ..RequiredProperties::default() }
     }
 
     /// Returns the properties for the `input` of a filter or nested loop that keeps the order of its rows and
@@ -103,7 +113,7 @@ fn plan_outer<'p>(
         return Ok((plan_unordered(outer, estimates)?, false));
     }
     let required =
-        RequiredProperties { path: None, ..required.for_streamed_input(outer, || rows, estimates) };
+        RequiredProperties { route: None, ..required.for_streamed_input(outer, || rows, estimates) };
     let (plan, ordered) = node(outer, &required, estimates)?;
     Ok((plan, ordered && !required.order.is_empty()))
 }
@@ -182,8 +192,11 @@ fn node<'p>(
             return Ok((distinct(input, is_sorted), is_sorted && !required.order.is_empty()));
         }
         LogicalPlan::Union { inputs, schema } => {
-            let inputs: Vec<_> =
-                inputs.iter().map(|input| plan_unordered(input, estimates)).collect::<Result<_>>()?;
+            let plan_input = |(position, input): (usize, &'p LogicalPlan)| match &required.route {
+                Some(Route::Union(routes)) => plan_lookup_side(input, routes[position].clone(), estimates),
+                _ => plan_unordered(input, estimates),
+            };
+            let inputs: Vec<_> = inputs.iter().enumerate().map(plan_input).collect::<Result<_>>()?;
             let rows = inputs.iter().map(|input| input.rows).sum();
             PhysicalPlan { node: PhysicalNode::Union { inputs }, schema: schema.clone(), rows }
         }
@@ -402,7 +415,7 @@ fn aggregate_node(
     }
     // Index join lookups return rows in any order, which rules out stream aggregation.
     let is_streaming =
-        is_sorted || (required.path.is_none() && key_order::try_stream_aggregate(&mut input, &group));
+        is_sorted || (required.route.is_none() && key_order::try_stream_aggregate(&mut input, &group));
     let node =
         AggregateNode { stage: AggregatePhase::Complete, input: Box::new(input), group, calls, is_streaming };
     Ok(PhysicalPlan { node: PhysicalNode::Aggregate(node), schema: aggregate.schema.clone(), rows })
@@ -415,8 +428,18 @@ fn apply_node<'p>(
     rows: f64,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
-    let (outer, ordered) = plan_outer(&apply.outer, required, rows, estimates)?;
-    let inner = plan_unordered(&apply.inner, estimates)?;
+    let follows_inner = apply.kind == ApplyKind::Rows { optional: false }
+        && !required.locks_rows
+        && constant_table::is_constant(&apply.outer)
+        && demand::is_ordered_by(&required.order, apply.inner.schema());
+    let (outer, inner, ordered) = if follows_inner {
+        let required = RequiredProperties { groups: None, route: None, ..required.clone() };
+        let (inner, ordered) = node(&apply.inner, &required, estimates)?;
+        (plan_unordered(&apply.outer, estimates)?, inner, ordered && !required.order.is_empty())
+    } else {
+        let (outer, ordered) = plan_outer(&apply.outer, required, rows, estimates)?;
+        (outer, plan_unordered(&apply.inner, estimates)?, ordered)
+    };
     let mut bindings = Vec::with_capacity(apply.bindings.len());
     for (id, slot) in &apply.bindings {
         let position = outer
@@ -431,19 +454,22 @@ fn apply_node<'p>(
         ApplyKind::Value(_) => columns.extend(apply.schema.columns.last().cloned()),
         ApplyKind::Rows { .. } => columns.extend(inner.schema.columns.iter().cloned()),
     }
+    let schema = Schema::new(columns);
     let node = PhysicalNode::Apply(PhysicalApply {
+        fallback: apply_fallback(apply, &outer.schema, &schema, estimates)?,
         outer: Box::new(outer),
         inner: Box::new(inner),
         kind: apply.kind,
         bindings,
+        follows_inner,
     });
-    Ok((PhysicalPlan { node, schema: Schema::new(columns), rows }, ordered))
+    Ok((PhysicalPlan { node, schema, rows }, ordered))
 }
 
 fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(PhysicalPlan, bool)> {
     let access = table_access(scan);
-    if let Some(path) = &required.path {
-        return plan_reader(scan, access, path.clone(), required);
+    if let Some(Route::Table(path)) = &required.route {
+        return plan_reader(scan, access, AccessPath::clone(path), required);
     }
     let schema = scan.schema.clone();
     if scan.is_virtual {
@@ -498,8 +524,36 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
     let is_sorted = !required.order.is_empty();
     let skipping =
         if may_skip { skip_scan::choose(scan, required.groups.as_ref(), is_sorted, path.cost) } else { None };
-    let path = skipping.unwrap_or(path);
+    let mut path = skipping.unwrap_or(path);
+    path.key_match.conditions.fallback = scan_fallback(scan, &access, &path, required, wanted)?;
     plan_reader(scan, access, path, required)
+}
+
+/// Plans what a reader does if `path` holds far more than was estimated.
+fn scan_fallback(
+    scan: &LogicalScan,
+    access: &TableAccess,
+    path: &AccessPath,
+    required: &RequiredProperties,
+    wanted: Option<f64>,
+) -> Result<Option<Arc<ScanFallback>>> {
+    let order = if path.ordered { &required.order[..] } else { &[] };
+    let wanted = wanted.filter(|_| path.ordered || required.order.is_empty());
+    // A locking read chooses before it keeps a lock, so it must be expected to read all of its ranges.
+    let stops_early = !order.is_empty() || wanted.is_some_and(|rows| rows < scan.rows());
+    if (scan.lock.is_some() && stops_early) || scan.filters.iter().any(varies) {
+        return Ok(None);
+    }
+    let Some((reads, keys_max)) = access_path::fallback_reads(scan, path, wanted) else { return Ok(None) };
+    let used = &path.key_match.used;
+    let of_ranges = used.iter().map(|position| &scan.filters[*position]);
+    Ok(Some(Arc::new(ScanFallback {
+        access: access.clone(),
+        keys_max,
+        reads,
+        filter: resolve_all(of_ranges.chain(residual_filters(&scan.filters, used)), &scan.schema)?,
+        order: sort_keys(order, &scan.schema)?,
+    })))
 }
 
 fn table_access(scan: &LogicalScan) -> TableAccess {

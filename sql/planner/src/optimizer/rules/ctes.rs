@@ -5,15 +5,20 @@
 //! keeps the plan size of nested CTEs linear in the size of the query. A volatile CTE is materialized, so
 //! that it is computed completely and only once, unless MySQL would merge its calls of stored functions into
 //! its only reference.
+//!
+//! A materialized CTE computes only the rows that some reader may keep: if one reader wants `year = 2001` and
+//! the other `year = 2002`, it gets the filter `year = 2001 OR year = 2002`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
-use rutile_expr::Expr;
+use rutile_expr::{EvalContext, Expr, registry};
 
+use super::propagate::propagate;
+use super::push_down::push_down;
 use crate::plan::dml::{InsertSource, RowCheck};
 use crate::plan::exprs::{
     children, children_mut, count_nodes, for_each_expr_mut, free_columns, is_volatile,
-    is_volatile_when_merged,
+    is_volatile_when_merged, locks_rows, varies, with_filter,
 };
 use crate::plan::logical::{
     BoundStatement, CteRows, LogicalCte, LogicalCteRead, LogicalPlan, LogicalStatement,
@@ -77,6 +82,73 @@ pub fn inline_ctes(bound: &mut BoundStatement) -> Result<()> {
     }
     bound.next_id = inliner.next_id;
     Ok(())
+}
+
+/// The conditions of one reader of a CTE, each on a single column. The columns are positions in the CTE's
+/// output.
+type ReaderFilters = Vec<Expr>;
+
+/// Adds to each materialized CTE the conditions that all of its readers imply.
+pub fn filter_ctes(bound: &mut BoundStatement, eval: &EvalContext) {
+    if bound.ctes.is_empty() || bound.properties.assigns_variables {
+        return;
+    }
+    // A CTE may be computed before a subquery, whose value is then not available.
+    let late_slots: HashSet<usize> = bound.subqueries.iter().map(|subquery| subquery.slot).collect();
+    let mut readers: Vec<Vec<ReaderFilters>> = vec![Vec::new(); bound.ctes.len()];
+    let collect = |plan: &LogicalPlan, readers: &mut [Vec<ReaderFilters>]| {
+        collect_readers(&push_down(propagate(plan.clone()), eval), &late_slots, readers);
+    };
+    bound.subqueries.iter().for_each(|subquery| collect(&subquery.plan, &mut readers));
+    statement_plans(&mut bound.statement).into_iter().for_each(|plan| collect(plan, &mut readers));
+    for (number, cte) in bound.ctes.iter_mut().enumerate().rev() {
+        if !cte.is_speculative && !is_volatile(&cte.plan) && !locks_rows(&cte.plan) {
+            let schema = cte.plan.schema();
+            let implied = (0..schema.len()).filter_map(|position| {
+                let condition = implied_condition(&readers[number], position, eval)?;
+                Some(condition.map_columns(&|_| schema.columns[position].id))
+            });
+            let implied = implied.collect();
+            cte.plan = with_filter(std::mem::replace(&mut cte.plan, LogicalPlan::dual()), implied);
+        }
+        collect(&cte.plan, &mut readers);
+    }
+}
+
+/// Appends the filters of each reader in `plan` to the readers of its CTE.
+fn collect_readers(plan: &LogicalPlan, late_slots: &HashSet<usize>, readers: &mut [Vec<ReaderFilters>]) {
+    let (input, predicates) = match plan {
+        LogicalPlan::Filter { input, predicates } => (&**input, &predicates[..]),
+        _ => (plan, &[][..]),
+    };
+    let LogicalPlan::CteRead(read @ LogicalCteRead { source: CteRows::All(cte), .. }) = input else {
+        return children(plan).into_iter().for_each(|child| collect_readers(child, late_slots, readers));
+    };
+    let on_one_column = |predicate: &Expr| {
+        let [id] = predicate.columns()[..] else { return None };
+        let position = read.positions[read.schema.position(id)?];
+        let mut is_movable = !varies(predicate) && !predicate.may_raise();
+        predicate.visit(&mut |part| {
+            is_movable &= !matches!(part, Expr::Param { index, .. } if late_slots.contains(index));
+            is_movable
+        });
+        is_movable.then(|| predicate.clone().map_columns(&|_| position))
+    };
+    readers[*cte].push(predicates.iter().filter_map(on_one_column).collect());
+}
+
+/// Returns the disjunction of the readers' conditions on one column, if every reader has one.
+fn implied_condition(readers: &[ReaderFilters], position: usize, eval: &EvalContext) -> Option<Expr> {
+    let mut alternatives: Vec<Expr> = Vec::new();
+    for filters in readers {
+        let on_column: Vec<Expr> =
+            filters.iter().filter(|filter| filter.columns() == [position]).cloned().collect();
+        let condition = registry::connect(eval, "and", on_column).ok()?;
+        if !alternatives.contains(&condition) {
+            alternatives.push(condition);
+        }
+    }
+    registry::connect(eval, "or", alternatives).ok()
 }
 
 /// Returns the plans of a statement's body, and of the subqueries in the CHECK OPTION of its views.

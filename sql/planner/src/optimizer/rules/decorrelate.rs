@@ -9,9 +9,10 @@
 //!
 //! A subquery remains an Apply, with parameters for its outer columns, if it is a cheap index lookup for few
 //! outer rows, stops at the first of many matching rows, has a LIMIT, or has a non-equality correlation below
-//! an aggregate.
+//! an aggregate. An Apply that was chosen by cost keeps the join as its fallback.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use rutile_expr::{EvalContext, Expr, registry};
 use rutile_types::{Datum, FieldType};
@@ -25,21 +26,27 @@ use crate::optimizer::cardinality::{Estimates, equated_columns};
 use crate::optimizer::demand::{Demand, input_demand};
 use crate::optimizer::join_order::{plan_cost, run_cost, start_cost};
 use crate::optimizer::locking;
-use crate::optimizer::nested_loop::project;
+use crate::optimizer::nested_loop::{may_hash_instead, project};
 use crate::plan::exprs::{
     bind_outer, children, children_mut, column_expr, first_row, for_each_expr, free_columns, is_volatile,
     is_volatile_by_itself, locks_rows, replace,
 };
 use crate::plan::logical::{
-    JoinKind, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan,
+    JoinKind, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan, SubqueryJoin,
 };
 use crate::plan::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 use crate::plan::{ApplyKind, SubqueryKind};
 
 /// Applies the rule to a whole tree. New parameter slots are allocated from `next_slot`.
 pub fn decorrelate(plan: LogicalPlan, eval: &EvalContext, next_slot: &mut usize) -> LogicalPlan {
-    let mut rule =
-        Decorrelate { eval, next_slot, next_id: 0, filter_columns: HashMap::new(), joined: HashSet::new() };
+    let mut rule = Decorrelate {
+        eval,
+        next_slot,
+        next_id: 0,
+        filter_columns: HashMap::new(),
+        joined: HashSet::new(),
+        last_outer: None,
+    };
     let mut uses = HashMap::new();
     rule.collect_uses(&plan, &mut uses);
     rule.filter_columns.retain(|id, _| uses.get(id) == Some(&1));
@@ -55,6 +62,18 @@ struct Decorrelate<'a> {
     filter_columns: HashMap<ColumnId, bool>,
     /// The filter columns whose subquery has become a semi or anti join.
     joined: HashSet<ColumnId>,
+    /// The outer rows of the Apply that was rewritten last, if they were estimated and it has kept them all.
+    /// The subqueries of a select list form a chain, which is thus estimated only once.
+    last_outer: Option<OuterRows>,
+}
+
+/// The estimated rows for which a subquery is evaluated.
+#[derive(Clone, Copy)]
+struct OuterRows {
+    count: f64,
+    are_locked: bool,
+    /// See [`locking::joins::has_few_rows`].
+    are_few: bool,
 }
 
 /// If `condition` is a column or its negation, returns the column and whether it is negated.
@@ -97,15 +116,20 @@ impl Decorrelate<'_> {
             other => matches!(other, LogicalPlan::Sort { .. } | LogicalPlan::Project { .. }),
         };
         let demand = if passes_limit { input_demand(&plan, demand) } else { None };
+        let mut outer_rows = None;
         for (position, child) in children_mut(&mut plan).into_iter().enumerate() {
             let input = std::mem::replace(child, LogicalPlan::dual());
+            let is_chained = position == 0 && matches!(input, LogicalPlan::Apply(_));
             *child = self.visit(input, demand.as_ref().filter(|_| position == 0));
+            if is_chained {
+                outer_rows = self.last_outer;
+            }
         }
         let is_needed = |condition: &Expr, joined: &HashSet<ColumnId>| {
             tested_column(condition).is_none_or(|(column, _)| !joined.contains(&column))
         };
         match plan {
-            LogicalPlan::Apply(apply) => self.apply(apply, demand.as_ref()),
+            LogicalPlan::Apply(apply) => self.apply(apply, outer_rows, demand.as_ref()),
             LogicalPlan::Filter { input, mut predicates } => {
                 predicates.retain(|condition| is_needed(condition, &self.joined));
                 if predicates.is_empty() { *input } else { LogicalPlan::Filter { input, predicates } }
@@ -121,7 +145,15 @@ impl Decorrelate<'_> {
         }
     }
 
-    fn apply(&mut self, apply: LogicalApply, demand: Option<&Demand>) -> LogicalPlan {
+    /// Rewrites an Apply whose inputs have been rewritten. `outer_rows` is the estimate of its outer input, if
+    /// that is known.
+    fn apply(
+        &mut self,
+        apply: LogicalApply,
+        outer_rows: Option<OuterRows>,
+        demand: Option<&Demand>,
+    ) -> LogicalPlan {
+        self.last_outer = None;
         let (kind, output) = match (apply.kind, apply.schema.columns.last()) {
             (ApplyKind::Value(kind), Some(output)) => (kind, output.clone()),
             _ => {
@@ -129,39 +161,40 @@ impl Decorrelate<'_> {
                 return joined.unwrap_or_else(|| self.keep_apply(apply, None));
             }
         };
-        let runs_for_each_row = match kind {
-            SubqueryKind::Exists => is_volatile_by_itself(&apply.inner),
-            SubqueryKind::Scalar => is_volatile(&apply.inner),
-        };
-        if runs_for_each_row {
-            return self.keep_apply(apply, Some(output));
-        }
-        if let (SubqueryKind::Exists, Some(negated)) = (kind, self.filter_columns.get(&output.id))
-            && let Some(join) = semi_or_anti_join(&apply.outer, (*apply.inner).clone(), *negated)
-        {
-            self.joined.insert(output.id);
-            return join;
-        }
-        if self.is_apply_cheaper(&apply, demand) {
-            return self.keep_apply(apply, Some(output));
-        }
-        let inner = (*apply.inner).clone();
-        let joined = match kind {
-            SubqueryKind::Exists => mark_join(&apply.outer, inner, output.clone()),
+        let outer = apply.outer.schema();
+        let inner = &*apply.inner;
+        let join = match kind {
+            SubqueryKind::Exists if is_volatile_by_itself(inner) => None,
+            SubqueryKind::Exists => mark_join(outer, inner.clone()),
+            SubqueryKind::Scalar if is_volatile(inner) => None,
             SubqueryKind::Scalar => self
-                .aggregate_join(&apply.outer, inner.clone(), &output)
-                .or_else(|| unique_key_join(&apply.outer, inner, output.clone())),
+                .aggregate_join(outer, inner.clone(), &output)
+                .or_else(|| unique_key_join(outer, inner.clone())),
         };
-        joined.unwrap_or_else(|| self.keep_apply(apply, Some(output)))
+        let Some(join) = join else {
+            self.last_outer = outer_rows;
+            return self.keep_apply(apply, Some(output));
+        };
+        if let (SubqueryKind::Exists, Some(negated)) = (kind, self.filter_columns.get(&output.id)) {
+            self.joined.insert(output.id);
+            return semi_or_anti_join(*apply.outer, join, *negated);
+        }
+        let outer_rows = outer_rows.unwrap_or_else(|| self.estimate_outer(&apply.outer));
+        self.last_outer = Some(outer_rows);
+        if !self.is_apply_cheaper(&apply, outer_rows, demand) {
+            return append_value(*apply.outer, join, output);
+        }
+        let fallback = as_fallback(outer, join);
+        self.keep_apply(LogicalApply { fallback, ..apply }, Some(output))
     }
 
     /// Rewrites a scalar aggregate subquery to a left join with an aggregate grouped by the correlated keys.
     fn aggregate_join(
         &mut self,
-        outer: &LogicalPlan,
+        outer: &SchemaRef,
         inner: LogicalPlan,
         output: &OutputColumn,
-    ) -> Option<LogicalPlan> {
+    ) -> Option<SubqueryJoin> {
         let ScalarAggregate { value, having, aggregate } = match_scalar_aggregate(inner)?;
         let (input, conditions) = pull_up(*aggregate.input, true);
         let is_local = |expr: &Expr| expr.columns().iter().all(|id| input.schema().contains(*id));
@@ -169,7 +202,7 @@ impl Decorrelate<'_> {
             call.args.iter().all(is_local) && call.order_by.iter().all(|key| is_local(&key.expr))
         };
         if conditions.is_empty()
-            || !is_uncorrelated(&input, outer.schema())
+            || !is_uncorrelated(&input, outer)
             || !aggregate.calls.iter().all(is_local_call)
         {
             return None;
@@ -204,12 +237,13 @@ impl Decorrelate<'_> {
             calls: aggregate.calls,
             schema: Schema::new(columns),
         };
-        Some(left_join_value(outer, LogicalPlan::Aggregate(right), filter, value, output.clone()))
+        let right = LogicalPlan::Aggregate(right);
+        Some(SubqueryJoin { kind: JoinKind::Left, right, conditions: filter, value: Some(value) })
     }
 
     /// Keeps a subquery as an Apply that runs per row, replacing its outer columns by parameters.
     fn keep_apply(&mut self, apply: LogicalApply, value: Option<OutputColumn>) -> LogicalPlan {
-        let LogicalApply { outer, mut inner, kind, .. } = apply;
+        let LogicalApply { outer, mut inner, kind, schema, fallback, .. } = apply;
         let mut bindings = Vec::new();
         for id in free_columns(&inner).iter().flat_map(Expr::columns) {
             if outer.schema().contains(id) {
@@ -221,26 +255,34 @@ impl Decorrelate<'_> {
         if kind == ApplyKind::Value(SubqueryKind::Exists) {
             *inner = first_row(*inner);
         }
-        let mut applied = LogicalApply { outer, inner, kind, bindings, schema: apply.schema };
+        let mut applied = LogicalApply { outer, inner, kind, bindings, schema, fallback };
         applied.schema = apply_schema(&applied, value);
         LogicalPlan::Apply(applied)
     }
 
+    fn estimate_outer(&self, outer: &LogicalPlan) -> OuterRows {
+        let outer = push_down(self.parameterized(outer), self.eval);
+        OuterRows {
+            count: Estimates::default().rows(&outer),
+            are_locked: locks_rows(&outer),
+            are_few: locking::joins::has_few_rows(&outer),
+        }
+    }
+
     /// Returns whether running the subquery for each outer row is cheaper than a join. With a `demand`, only
     /// the outer rows that it needs are counted.
-    fn is_apply_cheaper(&self, apply: &LogicalApply, demand: Option<&Demand>) -> bool {
-        let outer = push_down(self.parameterized(&apply.outer), self.eval);
+    fn is_apply_cheaper(&self, apply: &LogicalApply, outer: OuterRows, demand: Option<&Demand>) -> bool {
         let inner = push_down(self.parameterized(&apply.inner), self.eval);
         if locks_rows(&inner) {
             // A join can still become an Apply in `locking::joins`, but could not stop at the first row of
             // MIN or MAX.
-            return locking::joins::probes_few_rows(&outer, &inner);
+            return outer.are_few && locking::joins::reads_ranges(&inner);
         }
         let is_exists = apply.kind == ApplyKind::Value(SubqueryKind::Exists);
         // The columns that are read decide which indexes cover the subquery.
         let inner = prune(if is_exists { project(inner, Vec::new()) } else { inner });
-        let runs_max = demand.filter(|_| !locks_rows(&outer)).map_or(f64::INFINITY, |demand| demand.rows);
-        let runs = Estimates::default().rows(&outer).min(runs_max);
+        let runs_max = demand.filter(|_| !outer.are_locked).map_or(f64::INFINITY, |demand| demand.rows);
+        let runs = outer.count.min(runs_max);
         let scan_cost = total_table_rows(&inner);
         let join_cost = start_cost(&inner) + scan_cost + runs;
         // An index join batches the lookups, but reads all matching rows.
@@ -319,10 +361,15 @@ fn without_limit(plan: LogicalPlan) -> LogicalPlan {
     }
 }
 
-/// Splits an EXISTS subquery into an uncorrelated plan and the join conditions.
-fn split_correlation(outer: &LogicalPlan, inner: LogicalPlan) -> Option<(LogicalPlan, Vec<Expr>)> {
-    let (inner, filter) = pull_up_exists(inner);
-    (is_uncorrelated(&inner, outer.schema()) && !filter.is_empty()).then_some((inner, filter))
+/// Rewrites an EXISTS subquery to a mark join.
+fn mark_join(outer: &SchemaRef, inner: LogicalPlan) -> Option<SubqueryJoin> {
+    let (right, conditions) = pull_up_exists(inner);
+    (is_uncorrelated(&right, outer) && !conditions.is_empty()).then_some(SubqueryJoin {
+        kind: JoinKind::Mark,
+        right,
+        conditions,
+        value: None,
+    })
 }
 
 /// Returns an EXISTS subquery without its correlated predicates, and those predicates.
@@ -339,9 +386,9 @@ fn pull_up_exists(inner: LogicalPlan) -> (LogicalPlan, Vec<Expr>) {
     pull_up(inner, false)
 }
 
-/// Builds a semi join, or an anti join if `negated`.
-fn semi_or_anti_join(outer: &LogicalPlan, inner: LogicalPlan, negated: bool) -> Option<LogicalPlan> {
-    let (inner, filter) = split_correlation(outer, inner)?;
+/// Turns the mark join of a subquery into a semi join, or an anti join if `negated`.
+fn semi_or_anti_join(outer: LogicalPlan, join: SubqueryJoin, negated: bool) -> LogicalPlan {
+    let SubqueryJoin { right: inner, conditions: filter, .. } = join;
     let (kind, filter) = match filter.as_slice() {
         _ if !negated => (JoinKind::Semi, filter),
         [condition] => {
@@ -353,9 +400,9 @@ fn semi_or_anti_join(outer: &LogicalPlan, inner: LogicalPlan, negated: bool) -> 
         _ => (JoinKind::Anti, filter),
     };
     let schema = outer.schema().clone();
-    let left = Box::new(outer.clone());
+    let left = Box::new(outer);
     let right = Box::new(inner);
-    Some(LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight: false }))
+    LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight: false, looks_up: false })
 }
 
 /// Rewrites a lateral derived table to a join on its correlated conditions.
@@ -373,7 +420,8 @@ fn lateral_join(apply: &LogicalApply) -> Option<LogicalPlan> {
     }
     let left = apply.outer.clone();
     let schema = apply.schema.clone();
-    let mut join = LogicalJoin { kind, left, right: Box::new(right), filter, schema, straight: false };
+    let mut join =
+        LogicalJoin { kind, left, right: Box::new(right), filter, schema, straight: false, looks_up: false };
     join.schema = join_schema(&join);
     Some(LogicalPlan::Join(join))
 }
@@ -405,20 +453,6 @@ fn null_aware_equality(condition: &Expr) -> Option<&Expr> {
     let (Some("not"), [test]) = (condition.function_name(), condition.args()) else { return None };
     let (Some("is_false"), [equal]) = (test.function_name(), test.args()) else { return None };
     Some(equal)
-}
-
-fn mark_join(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option<LogicalPlan> {
-    let (inner, filter) = split_correlation(outer, inner)?;
-    let mut columns = outer.schema().columns.clone();
-    columns.push(output);
-    Some(LogicalPlan::Join(LogicalJoin {
-        kind: JoinKind::Mark,
-        left: Box::new(outer.clone()),
-        right: Box::new(inner),
-        filter,
-        schema: Schema::new(columns),
-        straight: false,
-    }))
 }
 
 /// A scalar aggregate subquery: its result expression, the HAVING conditions (the result is NULL if they
@@ -491,40 +525,43 @@ fn with_empty_defaults(
 }
 
 /// Rewrites a scalar subquery that matches a unique key to a left join.
-fn unique_key_join(outer: &LogicalPlan, inner: LogicalPlan, output: OutputColumn) -> Option<LogicalPlan> {
+fn unique_key_join(outer: &SchemaRef, inner: LogicalPlan) -> Option<SubqueryJoin> {
     let first = inner.schema().columns.first()?.clone();
-    let (inner, filter) = pull_up(without_limit(inner), true);
-    let is_unique = matches_unique_key(&inner, &filter);
-    if !is_unique || !is_uncorrelated(&inner, outer.schema()) || !inner.schema().contains(first.id) {
+    let (right, conditions) = pull_up(without_limit(inner), true);
+    let is_unique = matches_unique_key(&right, &conditions);
+    if !is_unique || !is_uncorrelated(&right, outer) || !right.schema().contains(first.id) {
         return None;
     }
-    let value = Expr::column(first.id, &first.name, first.ty.with_not_null(false));
-    Some(left_join_value(outer, inner, filter, value, output))
+    let value = Some(Expr::column(first.id, &first.name, first.ty.with_not_null(false)));
+    Some(SubqueryJoin { kind: JoinKind::Left, right, conditions, value })
 }
 
-fn left_join_value(
-    outer: &LogicalPlan,
-    right: LogicalPlan,
-    filter: Vec<Expr>,
-    value: Expr,
-    output: OutputColumn,
-) -> LogicalPlan {
-    let mut columns = outer.schema().columns.clone();
-    let mut exprs: Vec<Expr> = columns.iter().map(column_expr).collect();
-    let mut join_columns = columns.clone();
-    join_columns.extend(right.schema().columns.iter().cloned().map(|mut column| {
-        column.ty.not_null = false;
-        column
-    }));
-    let join = LogicalPlan::Join(LogicalJoin {
-        kind: JoinKind::Left,
-        left: Box::new(outer.clone()),
-        right: Box::new(right),
-        filter,
-        schema: Schema::new(join_columns),
-        straight: false,
-    });
-    exprs.push(value);
-    columns.push(output);
-    LogicalPlan::Project { input: Box::new(join), exprs, schema: Schema::new(columns) }
+/// Returns the rows of `outer`, each with the value of a subquery as the column `output`.
+fn append_value(outer: LogicalPlan, subquery: SubqueryJoin, output: OutputColumn) -> LogicalPlan {
+    let SubqueryJoin { kind, right, conditions: filter, value } = subquery;
+    let outer_schema = Arc::clone(outer.schema());
+    let schema = Schema::new(outer_schema.columns.iter().cloned().chain([output]).collect());
+    let left = Box::new(outer);
+    let right = Box::new(right);
+    let mut join = LogicalJoin { kind, left, right, filter, schema, straight: false, looks_up: false };
+    let Some(value) = value else { return LogicalPlan::Join(join) };
+    let joined_schema = join_schema(&join);
+    let schema = std::mem::replace(&mut join.schema, joined_schema);
+    let exprs = outer_schema.columns.iter().map(column_expr).chain([value]).collect();
+    LogicalPlan::Project { input: Box::new(LogicalPlan::Join(join)), exprs, schema }
+}
+
+/// Returns the join of a subquery as the fallback of its Apply, if it may replace that at run time.
+fn as_fallback(outer: &SchemaRef, mut join: SubqueryJoin) -> Option<Box<SubqueryJoin>> {
+    let read: HashSet<ColumnId> = join.columns().collect();
+    let right = join.right.schema();
+    if !read.iter().all(|id| outer.contains(*id) != right.contains(*id))
+        || join.value.as_ref().is_some_and(Expr::is_row_wise)
+        || !may_hash_instead(join.kind, &join.right, &join.conditions)
+    {
+        return None;
+    }
+    let columns = right.columns.iter().filter(|column| read.contains(&column.id)).cloned().collect();
+    join.right = project(join.right, columns);
+    Some(Box::new(join))
 }

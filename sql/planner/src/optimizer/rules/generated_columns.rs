@@ -5,13 +5,20 @@
 //! Elsewhere it must have the expression's exact type, so that a value converted to fit the column is never
 //! visible. An expression that depends on the time zone is replaced only in conditions, because the column
 //! was computed in the time zone of the session that wrote the row.
+//!
+//! A member of a JSON document has no type of its own. If it is compared with constants, a column that holds
+//! it in the type of those constants replaces it, and the comparison then uses the column's type and
+//! collation. See "Optimizer Use of Generated Column Indexes" in the MySQL manual.
 
-use rutile_expr::{Call, Expr};
-use rutile_types::{Datum, FieldType};
+use rutile_expr::{Call, EvalContext, Expr, registry};
+use rutile_types::field_type::Family;
+use rutile_types::json::{self, Json};
+use rutile_types::{Charset, Collation, Datum, FieldType};
 
-use crate::plan::exprs::{children_mut, for_each_expr_mut};
-use crate::plan::logical::{JoinKind, LogicalPlan};
-use crate::plan::schema::OutputColumn;
+use crate::optimizer::access_path::visible_indexes;
+use crate::plan::exprs::{children_mut, column_expr, for_each_expr_mut};
+use crate::plan::logical::{JoinKind, LogicalPlan, LogicalScan};
+use crate::plan::schema::{ColumnId, OutputColumn};
 
 /// A generated column and its expression.
 struct IndexedGeneratedColumn {
@@ -29,15 +36,20 @@ const COLLATION_FUNCTIONS: &str = "= <=> <> < <= > >= between in greatest least 
     like regexp regexp_like regexp_instr regexp_substr regexp_replace upper lower weight_string extractvalue updatexml";
 
 /// Applies the rule to a whole tree.
-pub fn substitute_generated_columns(mut plan: LogicalPlan) -> LogicalPlan {
-    visit(&mut plan);
+pub fn substitute_generated_columns(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
+    visit(&mut plan, eval);
     plan
 }
 
 /// Rewrites a plan and returns the generated columns that its parents may substitute.
-fn visit(plan: &mut LogicalPlan) -> Vec<IndexedGeneratedColumn> {
+fn visit(plan: &mut LogicalPlan, eval: &EvalContext) -> Vec<IndexedGeneratedColumn> {
     let mut available = match plan {
         LogicalPlan::Scan(scan) => {
+            if !scan.computed.is_empty() {
+                let mut filters = std::mem::take(&mut scan.filters);
+                filters.iter_mut().for_each(|filter| replace_json_members(filter, scan, eval));
+                scan.filters = filters;
+            }
             let computed = scan.computed.iter().filter_map(|(id, from)| {
                 let column = scan.schema.columns[scan.schema.position(*id)?].clone();
                 let is_multi_valued = scan.table.columns[scan.offset_of(*id)?].elements.is_some();
@@ -48,18 +60,14 @@ fn visit(plan: &mut LogicalPlan) -> Vec<IndexedGeneratedColumn> {
         _ => Vec::new(),
     };
     let nullable_side = match plan {
-        LogicalPlan::Join(join) => match join.kind {
-            JoinKind::Left => Some(1),
-            JoinKind::Right => Some(0),
-            _ => None,
-        },
+        LogicalPlan::Join(join) => (join.kind == JoinKind::Left).then_some(1),
         LogicalPlan::Apply(_) => Some(1),
         _ => None,
     };
     // In a row that an outer join pads with NULLs, the column is NULL but the expression may not be.
     let mut hidden = Vec::new();
     for (side, child) in children_mut(plan).into_iter().enumerate() {
-        let child_columns = visit(child);
+        let child_columns = visit(child, eval);
         if nullable_side == Some(side) {
             hidden.extend(child_columns)
         } else {
@@ -105,6 +113,98 @@ fn replace(expr: &mut Expr, available: &[&IndexedGeneratedColumn], is_condition:
     }
 }
 
+/// Rewrites the comparisons of JSON members with constants in a tree of AND and OR.
+fn replace_json_members(condition: &mut Expr, scan: &LogicalScan, eval: &EvalContext) {
+    let Expr::Call(call) = condition else { return };
+    match call.func.name {
+        "and" | "or" => call.args.iter_mut().for_each(|arg| replace_json_members(arg, scan, eval)),
+        "=" | "<" | "<=" | ">" | ">=" | "in" => {
+            let mut columns = scan.computed.iter();
+            if let Some(replaced) =
+                columns.find_map(|(id, expr)| compare_column(call, scan, (*id, expr), eval))
+            {
+                *condition = replaced;
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Returns `comparison` with a generated column in place of its JSON member, if the column holds that member.
+fn compare_column(
+    comparison: &Call,
+    scan: &LogicalScan,
+    (id, definition): (ColumnId, &Expr),
+    eval: &EvalContext,
+) -> Option<Expr> {
+    let position = comparison.args.iter().position(|arg| !arg.is_constant())?;
+    let member = without(&comparison.args[position], &["json_key", "cast"]);
+    let offset = scan.offset_of(id)?;
+    let info = &scan.table.columns[offset];
+    let held = if info.hidden { without(definition, &["collate", "cast", "convert"]) } else { definition };
+    let holds_member = is_equivalent(held, member) || is_equivalent(without(held, &["json_unquote"]), member);
+    let is_indexed =
+        || visible_indexes(scan).any(|index| index.columns.iter().any(|part| part.offset == offset));
+    if without(member, &["json_unquote"]).function_name() != Some("json_extract")
+        || (position > 0 && comparison.func.name == "in")
+        || !holds_member
+        || info.elements.is_some()
+        || !is_indexed()
+    {
+        return None;
+    }
+    let column = column_expr(&scan.schema.columns[scan.schema.position(id)?]);
+    let ty = column.field_type();
+    // A string that keeps its quotation marks, or an index whose collation the comparison does not name,
+    // would give other results.
+    let is_comparable_text = held.function_name() == Some("json_unquote")
+        && ty.collation.charset() == Charset::Utf8mb4
+        && (!info.hidden || ty.collation == Collation::Utf8mb4Bin);
+    if ty.is_string() && !is_comparable_text {
+        return None;
+    }
+    let operand = |(index, arg): (usize, &Expr)| {
+        if index == position { Some(column.clone()) } else { written_constant(arg, ty.family()) }
+    };
+    let args: Vec<Expr> = comparison.args.iter().enumerate().map(operand).collect::<Option<_>>()?;
+    if ty.family() == Family::Decimal {
+        return registry::resolve(eval, comparison.func.name, args).ok();
+    }
+    let collation = if ty.is_string() { ty.collation } else { Collation::Binary };
+    Some(Expr::call(comparison.func, args, comparison.field_type.clone(), collation))
+}
+
+/// Removes the calls of these functions from around an expression.
+fn without<'e>(expr: &'e Expr, functions: &[&str]) -> &'e Expr {
+    match (expr.function_name(), expr.args()) {
+        (Some(name), [inner]) if functions.contains(&name) => without(inner, functions),
+        _ => expr,
+    }
+}
+
+/// Returns a constant as it was before its conversion for a comparison with JSON, if it was of this family.
+fn written_constant(converted: &Expr, family: Family) -> Option<Expr> {
+    let constant = match (without(converted, &["json_key", "to_json", "cast"]), family) {
+        (Expr::Literal { value: Datum::Bytes(key), .. }, _) => match json::scalar_of_sort_key(key)? {
+            Json::String(text) => Expr::string(&text, Collation::DEFAULT),
+            Json::Int(number) => Expr::int(number),
+            Json::Decimal(number) => {
+                let ty = FieldType::decimal(number.precision(), number.scale());
+                Expr::literal(Datum::Decimal(number), ty)
+            }
+            _ => return None,
+        },
+        (Expr::Literal { value: Datum::Double(number), .. }, Family::Int) => {
+            Expr::int(number.to_string().parse().ok()?)
+        }
+        (other, _) => other.clone(),
+    };
+    let ty = constant.field_type();
+    let is_supported =
+        matches!(family, Family::Int | Family::Decimal | Family::String) && !ty.is_binary_string();
+    (is_supported && ty.family() == family && constant.is_constant()).then_some(constant)
+}
+
 fn column_ref(generated: &IndexedGeneratedColumn) -> Expr {
     Expr::column(generated.column.id, &generated.column.name, generated.column.ty.clone())
 }
@@ -125,7 +225,7 @@ fn is_type_compatible(column: &FieldType, expr: &FieldType, is_condition: bool) 
 fn is_equivalent(a: &Expr, b: &Expr) -> bool {
     match (a, b) {
         (Expr::Column { index: a, .. }, Expr::Column { index: b, .. }) => a == b,
-        (Expr::Literal { value: a, .. }, Expr::Literal { value: b, .. }) => a == b && *a != Datum::Null,
+        (Expr::Literal { value: a, .. }, Expr::Literal { value: b, .. }) => a == b,
         (Expr::Call(a), Expr::Call(b)) => {
             a.func.name == b.func.name
                 && a.field_type.tp == b.field_type.tp

@@ -3,6 +3,7 @@
 pub mod ctes;
 pub mod decorrelate;
 pub mod drop_distinct;
+pub mod eager_aggregation;
 pub mod factor_or;
 pub mod full_text;
 pub mod generated_columns;

@@ -147,6 +147,14 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet, is_set: bool) -> LogicalPla
                 ApplyKind::Rows { .. } => prune_node(*apply.inner, needed, false),
                 ApplyKind::Value(_) => prune(*apply.inner),
             });
+            if let Some(join) = &mut apply.fallback {
+                let mut read: ColumnSet = join.columns().collect();
+                if matches!(apply.kind, ApplyKind::Rows { .. }) {
+                    read.extend(apply.inner.schema().ids());
+                }
+                let right = std::mem::replace(&mut join.right, LogicalPlan::dual());
+                join.right = prune_node(right, &read, false);
+            }
             apply.schema = apply_schema(&apply, output);
             LogicalPlan::Apply(apply)
         }

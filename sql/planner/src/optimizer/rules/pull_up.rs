@@ -36,7 +36,7 @@ pub fn pull_up(plan: LogicalPlan, preserve_distinct: bool) -> (LogicalPlan, Vec<
         }
         LogicalPlan::Sort { input, .. } => pull_up(*input, preserve_distinct),
         LogicalPlan::Distinct { input } if !preserve_distinct => pull_up(*input, preserve_distinct),
-        LogicalPlan::Join(mut join) if join.kind != JoinKind::Right => {
+        LogicalPlan::Join(mut join) => {
             let (left, mut pulled) = pull_up(*join.left, preserve_distinct);
             join.left = Box::new(left);
             if join.kind == JoinKind::Inner {

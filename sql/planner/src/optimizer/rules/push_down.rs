@@ -261,7 +261,9 @@ fn push_apply(apply: LogicalApply, predicates: Vec<Expr>, eval: &EvalContext) ->
 fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
     let left_ids: HashSet<ColumnId> = join.left.schema().ids().collect();
     let right_ids: HashSet<ColumnId> = join.right.schema().ids().collect();
-    join.kind = simplify(join.kind, &predicates, &left_ids, &right_ids);
+    if join.kind == JoinKind::Left && predicates.iter().any(|predicate| rejects_null(predicate, &right_ids)) {
+        join.kind = JoinKind::Inner;
+    }
     let mut on = Vec::new();
     for condition in std::mem::take(&mut join.filter) {
         split_and(condition.fold(eval, false), &mut |part| {
@@ -281,8 +283,6 @@ fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -
             JoinKind::Inner if references_only(&predicate, &left_ids) => left.push(predicate),
             JoinKind::Inner if references_only(&predicate, &right_ids) => right.push(predicate),
             JoinKind::Inner => on.push(predicate),
-            JoinKind::Right if references_only(&predicate, &right_ids) => right.push(predicate),
-            JoinKind::Right => above.push(predicate),
             _ if references_only(&predicate, &left_ids) => left.push(predicate),
             _ => above.push(predicate),
         }
@@ -292,8 +292,8 @@ fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -
     on.retain(|condition| condition.volatility() == Volatility::Volatile || seen.insert(condition.clone()));
     // Join conditions move only into sides whose unmatched rows are discarded.
     for condition in on {
-        let to_left = matches!(join.kind, JoinKind::Inner | JoinKind::Right | JoinKind::Semi);
-        let to_right = !matches!(join.kind, JoinKind::Right | JoinKind::NullAwareAnti);
+        let to_left = matches!(join.kind, JoinKind::Inner | JoinKind::Semi);
+        let to_right = join.kind != JoinKind::NullAwareAnti;
         if to_left && references_only(&condition, &left_ids) {
             left.push(condition);
         } else if to_right && references_only(&condition, &right_ids) {
@@ -305,25 +305,6 @@ fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -
     join.left = Box::new(push(*join.left, left, eval));
     join.right = Box::new(push(*join.right, right, eval));
     with_filter(LogicalPlan::Join(join), above)
-}
-
-/// Converts an outer join to an inner join if a predicate above it rejects the NULL-padded rows.
-fn simplify(
-    kind: JoinKind,
-    predicates: &[Expr],
-    left: &HashSet<ColumnId>,
-    right: &HashSet<ColumnId>,
-) -> JoinKind {
-    let nullable_side = match kind {
-        JoinKind::Left => right,
-        JoinKind::Right => left,
-        other => return other,
-    };
-    if predicates.iter().any(|predicate| rejects_null(predicate, nullable_side)) {
-        JoinKind::Inner
-    } else {
-        kind
-    }
 }
 
 /// Returns whether a condition is null-rejecting: never true when all `ids` are NULL.
@@ -385,11 +366,8 @@ pub fn join_schema(join: &LogicalJoin) -> SchemaRef {
     }
     let split = columns.len();
     columns.extend(join.right.schema().columns.iter().cloned());
-    let nullable = match join.kind {
-        JoinKind::Left => split..columns.len(),
-        JoinKind::Right => 0..split,
-        _ => 0..0,
-    };
-    columns[nullable].iter_mut().for_each(|column| column.ty.not_null = false);
+    if join.kind == JoinKind::Left {
+        columns[split..].iter_mut().for_each(|column| column.ty.not_null = false);
+    }
     Schema::new(columns)
 }

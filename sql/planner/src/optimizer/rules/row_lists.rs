@@ -74,7 +74,7 @@ fn list_join(scan: &LogicalScan, next_id: &mut ColumnId, eval: &EvalContext) -> 
     let right = Box::new(LogicalPlan::Values { rows, schema: Schema::new(columns) });
     let schema = scan.schema.clone();
     let left = Box::new(LogicalPlan::Scan(scan));
-    Some(LogicalJoin { kind, left, right, filter, schema, straight: false })
+    Some(LogicalJoin { kind, left, right, filter, schema, straight: false, looks_up: false })
 }
 
 /// Returns the kind of join for a long list, and the equalities of each of its rows.

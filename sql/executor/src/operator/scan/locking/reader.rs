@@ -17,8 +17,11 @@ use rutile_error::{Error, Result};
 use rutile_expr::{EvalContext, Expr, batch};
 use rutile_operators::store_plan::{StorePlan, StoreStep, can_push_down};
 use rutile_planner::context::FastPath;
+use rutile_planner::optimizer::access_path::covers;
 use rutile_planner::plan::logical::{LimitClause, LockClause, LockWaitPolicy};
-use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
+use rutile_planner::plan::physical::{
+    IndexLookup, IndexReader, KeyRead, PhysicalNode, PhysicalPlan, ScanFallback, TableAccess, TableReader,
+};
 use rutile_proto::key::KeyRange;
 use rutile_schema::model::{IndexInfo, TableInfo};
 use rutile_schema::table::index_kind::{entry_keys, handle_of_entry};
@@ -33,7 +36,7 @@ use super::{key_options, lock_wait, phantom_filter, semi_consistent};
 use crate::key_set::KeySet;
 use crate::operator::scan::key_ranges::SpatialSearch;
 use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
-use crate::operator::scan::{gather, point_get};
+use crate::operator::scan::{fallback, gather, point_get};
 use crate::operator::{ExecContext, RowStream, limit};
 
 /// Maximum number of keys in a page.
@@ -78,6 +81,10 @@ pub(crate) struct LockingReader {
     pushed_down: Option<Mutex<RowStream>>,
     /// The key of this node in the EXPLAIN ANALYZE profile.
     node: usize,
+    /// The other keys that the reader may choose, with the schema of its rows, until it has chosen.
+    fallback: Option<(Arc<ScanFallback>, rutile_planner::plan::SchemaRef)>,
+    /// The first page, if the choice has locked it.
+    first_page: Option<Page>,
 }
 
 /// Rows that a reader has locked.
@@ -223,6 +230,7 @@ impl LockingReader {
             if is_merged {
                 // The merge needs the keys, which the coprocessor does not return.
                 reader.push_down_at = usize::MAX;
+                reader.fallback = None;
                 // Another partition may have to wait.
                 reader.combines_ranges = false;
             }
@@ -284,7 +292,23 @@ impl LockingReader {
             && !desc
             && clause.wait == LockWaitPolicy::Default
             && ctx.statement.allows(FastPath::SpeculativeLocks);
+        let fallback = match &plan.node {
+            PhysicalNode::TableReader(TableReader { conditions, .. })
+            | PhysicalNode::IndexReader(IndexReader { conditions, .. })
+            | PhysicalNode::IndexLookup(IndexLookup { conditions, .. }) => conditions.fallback.as_ref(),
+            _ => None,
+        };
+        let may_choose = || {
+            ctx.may_switch
+                && clause.wait != LockWaitPolicy::SkipLocked
+                && ctx.statement.txn.is_pessimistic()
+                && !ctx.statement.client.is_on_tikv()
+        };
         Ok(LockingReader {
+            fallback: fallback
+                .filter(|_| may_choose())
+                .map(|other| (Arc::clone(other), Arc::clone(&plan.schema))),
+            first_page: None,
             ctx: ctx.clone(),
             access: access.clone(),
             clause,
@@ -362,6 +386,9 @@ impl LockingReader {
         rows_max: usize,
         prefers_stored: bool,
     ) -> Result<Option<LockedRows>> {
+        if let Some((fallback, schema)) = self.fallback.take().filter(|_| self.remaining > 0) {
+            Box::pin(self.choose_key(&fallback, schema, rows_max)).await?;
+        }
         let returns_stored = prefers_stored
             && self.covering.is_none()
             && self.project.is_none()
@@ -375,7 +402,7 @@ impl LockingReader {
                     batch => return Ok(batch.map(LockedRows::Batch)),
                 }
             }
-            if self.searches.is_empty() {
+            if self.searches.is_empty() && self.first_page.is_none() {
                 break;
             }
             if let Some(row) = self.unlocked_row.take() {
@@ -474,8 +501,73 @@ impl LockingReader {
             && [LockClause::EXCLUSIVE, LockClause::SHARED].contains(&self.clause)
     }
 
+    /// Decides between the reader's own key and those of `fallback`, before it keeps or waits for a lock. As
+    /// InnoDB does after its index dives, it takes the key with the fewest entries in its ranges. The dives are
+    /// skipped if the own ranges are as short as estimated and can be locked at once.
+    async fn choose_key(
+        &mut self,
+        fallback: &ScanFallback,
+        schema: rutile_planner::plan::SchemaRef,
+        rows_max: usize,
+    ) -> Result<()> {
+        let Some(first) = self.searches.front().filter(|first| matches!(first.target, Target::Range(..)))
+        else {
+            return Ok(());
+        };
+        let index = first.index.clone();
+        let txn = self.transaction().await?;
+        if self.is_semi_consistent(index.as_deref()) {
+            return Ok(());
+        }
+        if fallback.keys_max < PAGE_ROWS_MAX {
+            self.first_page = self.try_lock_all(&txn, index, fallback.keys_max, rows_max).await?;
+            if self.first_page.is_some() {
+                return Ok(());
+            }
+        }
+        // The transaction's snapshot may be old, and must not be taken by a locking read.
+        let view = txn.view(self.ctx.statement.client.timestamp().await?).before_statement();
+        let mut own: Vec<KeyRange> = self.searches.iter().map(Search::range).collect();
+        own.sort_by(|a, b| a.start.cmp(&b.start));
+        let Some(read) = fallback::shortest(fallback, own.into(), &view, &self.ctx).await? else {
+            return Ok(());
+        };
+        self.ctx.note_switch(self.node, || fallback::describe(read));
+        let searches =
+            search::for_conditions(&self.access, read.index.as_ref(), &read.conditions, false, &self.ctx)?;
+        let plan = PhysicalPlan { node: reader_by(read, fallback), schema, rows: 1.0 };
+        let other = LockingReader::new(&plan, &self.access, self.clause, searches, &self.ctx)?;
+        *self = LockingReader { remaining: self.remaining, node: self.node, ..other };
+        Ok(())
+    }
+
+    /// Locks the ranges of all searches as one page, if they have few keys and none has to wait. Otherwise it
+    /// leaves nothing locked.
+    async fn try_lock_all(
+        &mut self,
+        txn: &Transaction,
+        index: Option<Arc<IndexInfo>>,
+        keys_max: usize,
+        rows_max: usize,
+    ) -> Result<Option<Page>> {
+        if self.searches.len() > 1 {
+            let are_combined = self.combines_ranges
+                && rows_max >= PAGE_ROWS_MAX
+                && search::leading_ranges(&self.searches, PAGE_RANGES_MAX).len() == self.searches.len();
+            return if are_combined { self.try_lock_ranges(txn, index.as_ref()).await } else { Ok(None) };
+        }
+        let Some(scanner) = self.start_scan(txn, index.as_deref())? else { return Ok(None) };
+        let Some(pairs) = scanner.try_only_page(keys_max).await? else { return Ok(None) };
+        let entries = pairs.into_iter().map(|pair| Entry::scanned(pair, true)).collect();
+        Ok(Some(Page { index, is_scanned: true, entries, ..Page::default() }))
+    }
+
     /// Locks the next keys of the searches and makes them the current page, which may be empty.
     async fn lock_entries(&mut self, txn: &Transaction, needed: usize) -> Result<()> {
+        if let Some(page) = self.first_page.take() {
+            self.page = page;
+            return Ok(());
+        }
         let Some(first) = self.searches.front() else { return Ok(()) };
         let index = first.index.clone();
         let is_scanned = matches!(first.target, Target::Range(..));
@@ -586,18 +678,17 @@ impl LockingReader {
         }
     }
 
-    async fn scan_page(
+    /// Returns the scanner of the first search, if that is a range.
+    fn start_scan(
         &mut self,
         txn: &Transaction,
         index: Option<&IndexInfo>,
-        rows: usize,
-    ) -> Result<Vec<Entry>> {
+    ) -> Result<Option<&mut LockScanner>> {
         self.ctx.statement.txn.check_may_lock_ranges()?;
-        let semi_consistent = self.is_semi_consistent(index);
         let options = self.scan_options(index);
         let locks_gaps = self.retention == Retention::RecordsAndGaps;
         let Some(Search { target: Target::Range(range, scanner), .. }) = self.searches.front_mut() else {
-            return Ok(Vec::new());
+            return Ok(None);
         };
         let scanner = scanner.get_or_insert_with(|| {
             let scanner = txn.locker().lock_scan(range.clone(), options);
@@ -610,6 +701,17 @@ impl LockingReader {
                 scanner
             })
         });
+        Ok(Some(scanner))
+    }
+
+    async fn scan_page(
+        &mut self,
+        txn: &Transaction,
+        index: Option<&IndexInfo>,
+        rows: usize,
+    ) -> Result<Vec<Entry>> {
+        let semi_consistent = self.is_semi_consistent(index);
+        let Some(scanner) = self.start_scan(txn, index)? else { return Ok(Vec::new()) };
         let Some(pairs) = scanner.next_page(rows).await? else {
             self.searches.pop_front();
             return Ok(Vec::new());
@@ -859,6 +961,49 @@ impl LockingReader {
         // A statement that writes would fill the cache with pages that are usually about to change.
         request.use_cache &= !ctx.properties.writes;
         Ok(Some(gather::send_request(&view, ranges, request, self.decoder.schema(), self.node, &ctx)))
+    }
+}
+
+/// Returns the scan node that reads the table of `fallback` by one of its keys.
+fn reader_by(read: &KeyRead, fallback: &ScanFallback) -> PhysicalNode {
+    let access = fallback.access.clone();
+    let conditions = read.conditions.clone();
+    let filter = fallback.filter.clone();
+    let (desc, keep_order, limit, scanned) = (false, false, None, 1.0);
+    match read.index.clone() {
+        None => PhysicalNode::TableReader(TableReader {
+            access,
+            conditions,
+            filter,
+            desc,
+            keep_order,
+            limit,
+            scanned,
+        }),
+        Some(index) if index.is_ordered() && covers(&access.table, &index, &access.offsets) => {
+            PhysicalNode::IndexReader(IndexReader {
+                access,
+                index,
+                conditions,
+                filter,
+                desc,
+                keep_order,
+                limit,
+                scanned,
+            })
+        }
+        Some(index) => PhysicalNode::IndexLookup(IndexLookup {
+            access,
+            index,
+            conditions,
+            merged_reads: Vec::new(),
+            feeds_aggregate: false,
+            filter,
+            desc,
+            keep_order,
+            limit,
+            scanned,
+        }),
     }
 }
 
