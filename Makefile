@@ -83,8 +83,8 @@ slt-peer: setup ## Run the SQL cases against MySQL.
 fuzz-sql: build ## Run random statements, compared with MYSQL_PEER=host:port if set. Options: FUZZ_SECONDS, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-fuzz
 
-fuzz-plans: build ## Compare chosen plans with forced ones. Options: PLAN_ROWS, PLAN_QUERIES, FUZZ_ROUNDS, FUZZ_SEED.
-	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(CARGO_TARGET_DIR)/release/rutile-plans
+fuzz-plans: setup build ## Search for plans that cost far more than MySQL's. Options: PLAN_QUERIES, FUZZ_ROUNDS, FUZZ_SEED.
+	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile scripts/mysql.sh with $(CARGO_TARGET_DIR)/release/rutile-plans
 
 fuzz-schedules: setup build ## Compare concurrent schedules on three nodes with MySQL. Options: SCHEDULES, SCHEDULE_MIX, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile scripts/mysql.sh with $(CARGO_TARGET_DIR)/release/rutile-schedules fuzz

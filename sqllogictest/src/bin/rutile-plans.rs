@@ -4,30 +4,35 @@
 //!
 //! | Variable | Meaning | Default |
 //! |---|---|---|
-//! | `FUZZ_SEED` | Seed of the first generated table | The current time |
-//! | `FUZZ_ROUNDS` | Number of generated tables | 4 |
-//! | `PLAN_ROWS` | Rows per table | 150000 |
-//! | `PLAN_QUERIES` | Queries per table | 500 |
+//! | `FUZZ_SEED` | Seed of the first round | The current time |
+//! | `FUZZ_ROUNDS` | Number of rounds of the search for cliffs, which needs `MYSQL_PEER` | 14 |
+//! | `CLIFF_ROWS` | Rows of the largest tables in those rounds | 20000 |
+//! | `PLAN_ROUNDS` | Number of rounds in which plans are compared with forced ones | 4 |
+//! | `PLAN_ROWS` | Rows of the table in those rounds | 150000 |
+//! | `PLAN_QUERIES` | Statements per round | 300 |
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
-use rutile_slt::plans::{Session, check_bounds, check_ranges, compare_with_forced, record_ranges};
+use rutile_slt::plans::{
+    Session, check_bounds, check_ranges, compare_with_forced, find_cliffs, record_ranges,
+};
 use rutile_slt::{address_from_env, number_from_env};
 use rutile_tests::process::Playground;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<ExitCode> {
+    let peer = address_from_env("MYSQL_PEER")?.context("set MYSQL_PEER=host:port")?;
     if std::env::args().nth(1).as_deref() == Some("update") {
-        let peer = address_from_env("MYSQL_PEER")?.context("set MYSQL_PEER=host:port")?;
         record_ranges(&mut Session::open(&peer).await?).await?;
         return Ok(ExitCode::SUCCESS);
     }
     let first = number_from_env("FUZZ_SEED", SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())?;
-    let rounds = number_from_env("FUZZ_ROUNDS", 4)?;
+    let rounds = number_from_env("PLAN_ROUNDS", 4)?;
     let rows = number_from_env("PLAN_ROWS", 150_000)?;
-    let queries = number_from_env("PLAN_QUERIES", 500)?;
+    let queries = number_from_env("PLAN_QUERIES", 300)?;
     let (address, _playground) = match address_from_env("RUTILE_SERVER")? {
         Some(address) => (address, None),
         None => {
@@ -47,5 +52,22 @@ async fn main() -> Result<ExitCode> {
         }
     }
     println!("{bad} of {} generated queries from seed {first} have a bad plan", rounds * queries);
-    Ok(ExitCode::from(u8::from(!failures.is_empty() || 100 * bad >= (rounds * queries).max(1))))
+    drop(session);
+
+    let cliff_rows = number_from_env("CLIFF_ROWS", 20_000)?;
+    let mut statements = 0;
+    let mut by_kind: BTreeMap<&str, u64> = BTreeMap::new();
+    for seed in first..first + number_from_env("FUZZ_ROUNDS", 14)? {
+        let findings = find_cliffs(&address, &peer, seed, cliff_rows, queries).await?;
+        statements += findings.statements;
+        for cliff in findings.cliffs {
+            println!("{cliff}");
+            *by_kind.entry(cliff.kind).or_default() += 1;
+        }
+    }
+    let cliffs: u64 = by_kind.values().sum();
+    println!("{cliffs} of {statements} generated statements from seed {first} are cliffs: {by_kind:?}");
+    let is_rare = |count: u64, total: u64| 100 * count < total.max(1);
+    let has_passed = failures.is_empty() && is_rare(bad, rounds * queries) && is_rare(cliffs, statements);
+    Ok(ExitCode::from(u8::from(!has_passed)))
 }

@@ -2,12 +2,15 @@
 //!
 //! - `ranges` compares the conditions that can use an index with MySQL's.
 //! - [`check_bounds`] runs fixed statements that must examine few rows.
-//! - `generate` compares the plans of random queries with those that index hints force.
+//! - `forced` compares the plans of random queries with those that index hints force.
+//! - `cliffs` compares the cost of random statements with MySQL's, and between equivalent spellings.
 
-mod generate;
+mod cliffs;
+mod forced;
 mod ranges;
 
-pub use self::generate::compare_with_forced;
+pub use self::cliffs::find_cliffs;
+pub use self::forced::compare_with_forced;
 pub use self::ranges::{check_ranges, record_ranges};
 
 use std::path::PathBuf;
@@ -15,6 +18,8 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value};
+use rand::Rng;
+use rand::rngs::StdRng;
 
 use crate::{cases_dir, log_in};
 
@@ -54,6 +59,11 @@ impl Session {
             examined.flatten().with_context(|| format!("{sql} is not in the statement summary"))?;
         Ok((rows.into_iter().map(Row::unwrap).collect(), examined))
     }
+}
+
+/// Returns a number below `count`, with a Zipf-like distribution.
+fn skewed(random: &mut StdRng, count: u64) -> u64 {
+    ((count + 1) as f64).powf(random.random()) as u64 - 1
 }
 
 fn file(name: &str) -> PathBuf {

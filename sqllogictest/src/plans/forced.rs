@@ -5,7 +5,7 @@ use anyhow::{Result, ensure};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::Session;
+use super::{Session, skewed};
 
 /// A plan is bad if it examines over this many times the rows of the best forced plan.
 const RATIO_MAX: u64 = 10;
@@ -35,11 +35,6 @@ const INDEXES: [&str; 13] = [
 
 /// A row, as one literal for each of [`COLUMNS`].
 type Item = [String; 9];
-
-/// Returns a number below `count`, with a Zipf-like distribution.
-fn skewed(random: &mut StdRng, count: u64) -> u64 {
-    ((count + 1) as f64).powf(random.random()) as u64 - 1
-}
 
 /// Returns row `id` of `rows`. Tenants join over time and have their own owners and usual kind. The state and
 /// the creation time follow the id.
