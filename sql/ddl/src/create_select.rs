@@ -203,7 +203,7 @@ fn column_from_output(column: &OutputColumn, ctx: &StatementContext) -> ColumnIn
     let ty = source.map_or_else(|| column.describe().table_column_type(), |source| source.ty.clone());
     let mut info = ColumnInfo {
         on_update_now: source.is_some_and(|source| source.on_update_now),
-        comment: source.map_or_else(String::new, |source| source.comment.clone()),
+        comment: named.map_or_else(String::new, |source| source.comment.clone()),
         explicit_collation: source.is_some_and(|source| source.explicit_collation),
         srid: named.and_then(|source| source.srid),
         ..ColumnInfo::new(ColumnId(0), column.name.clone(), ty)

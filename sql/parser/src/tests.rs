@@ -231,6 +231,28 @@ fn ttl_options() {
 }
 
 #[test]
+fn only_clustered_primary_keys_are_accepted() {
+    for (columns, plain) in [
+        ("a INT PRIMARY KEY CLUSTERED", "a INT PRIMARY KEY"),
+        ("a INT KEY CLUSTERED", "a INT KEY"),
+        ("a INT, PRIMARY KEY (a) CLUSTERED", "a INT, PRIMARY KEY (a)"),
+        ("a INT, PRIMARY KEY (a) /*T![clustered_index] NONCLUSTERED */", "a INT, PRIMARY KEY (a)"),
+    ] {
+        let table = |columns| parse(&format!("CREATE TABLE t ({columns})")).expect(columns);
+        assert_eq!(table(columns), table(plain));
+    }
+    for sql in [
+        "CREATE TABLE t (a INT PRIMARY KEY NONCLUSTERED)",
+        "CREATE TABLE t (a INT, UNIQUE KEY (a) NONCLUSTERED)",
+        "CREATE TABLE t (a INT) SHARD_ROW_ID_BITS = 4",
+        "ALTER TABLE t ADD PRIMARY KEY (a) NONCLUSTERED",
+        "ALTER TABLE t SHARD_ROW_ID_BITS 4",
+    ] {
+        assert_eq!(parse(sql).expect_err(sql).code(), 1235, "{sql}");
+    }
+}
+
+#[test]
 fn comments_of_known_extensions_are_read() {
     for sql in [
         "CREATE TABLE t (c DATE) /*T![ttl] TTL = c + INTERVAL 1 DAY */ /*T![ttl,auto_id_cache] TTL_ENABLE = 'ON', AUTO_ID_CACHE 9 */",

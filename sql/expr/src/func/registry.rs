@@ -17,6 +17,7 @@ use std::collections::HashMap;
 use std::sync::OnceLock;
 
 use rutile_error::{Error, Result};
+use rutile_types::field_type::NOT_FIXED_DECIMALS;
 use rutile_types::field_type::{Family, LENGTH_UNSPECIFIED};
 use rutile_types::{Collation, FieldType, MysqlType};
 
@@ -112,8 +113,27 @@ impl FunctionEntry {
     /// Builds a call of this function from already converted arguments.
     #[must_use]
     pub fn call(&'static self, args: Vec<Expr>, field_type: FieldType, collation: Collation) -> Expr {
-        Expr::call(&self.function, args, field_type, collation)
+        Expr::call(&self.function, with_float_digits(args, &field_type), field_type, collation)
     }
+}
+
+/// Prepares the arguments of a call whose result has the type `result`. A `FLOAT(M,D)` value is held as its D
+/// displayed digits, by which it is compared. A DOUBLE without a fixed scale shows all digits of its single
+/// precision, so 1.1 becomes 1.100000023841858.
+fn with_float_digits(args: Vec<Expr>, result: &FieldType) -> Vec<Expr> {
+    if result.tp != MysqlType::Double || result.decimals < NOT_FIXED_DECIMALS {
+        return args;
+    }
+    args.into_iter().map(to_single_precision).collect()
+}
+
+/// Converts a `FLOAT(M,D)` to the FLOAT that MySQL stores for it. Other expressions stay as they are.
+fn to_single_precision(expr: Expr) -> Expr {
+    let ty = expr.field_type();
+    if ty.tp != MysqlType::Float || ty.decimals >= NOT_FIXED_DECIMALS {
+        return expr;
+    }
+    conversion(&super::cast::CAST, expr, FieldType::new(MysqlType::Float).with_decimals(NOT_FIXED_DECIMALS))
 }
 
 /// Returns the entry tables of all function families.
@@ -365,7 +385,8 @@ pub fn cast(expr: Expr, to: FieldType) -> Expr {
 #[must_use]
 pub fn explicit_cast(expr: Expr, to: FieldType) -> Expr {
     let func = if to.is_string() { &super::cast::CONVERT } else { &super::cast::EXPLICIT_CAST };
-    conversion(func, expr, to)
+    let shows_all_digits = to.tp == MysqlType::Double || to.family() == Family::Decimal;
+    conversion(func, if shows_all_digits { to_single_precision(expr) } else { expr }, to)
 }
 
 pub(super) fn conversion(func: &'static ScalarFunction, expr: Expr, to: FieldType) -> Expr {

@@ -252,9 +252,14 @@ impl Parser<'_> {
             "PRIMARY" => {
                 self.bump();
                 self.eat_kw("KEY");
+                self.eat_clustering()?;
                 ColumnOption::PrimaryKey
             }
-            "KEY" => self.word_option(ColumnOption::Key),
+            "KEY" => {
+                self.bump();
+                self.eat_clustering()?;
+                ColumnOption::Key
+            }
             "UNIQUE" => {
                 self.bump();
                 self.eat_kw("KEY");

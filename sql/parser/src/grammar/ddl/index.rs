@@ -101,6 +101,14 @@ impl Parser<'_> {
         Ok(columns)
     }
 
+    /// Parses TiDB's `CLUSTERED`, if it follows. It describes every primary key.
+    pub(super) fn eat_clustering(&mut self) -> Result<bool> {
+        if self.is_kw("NONCLUSTERED") {
+            return self.unsupported("NONCLUSTERED keys");
+        }
+        Ok(self.eat_kw("CLUSTERED"))
+    }
+
     /// Parses an option of a VECTOR index, if one follows. MariaDB prints its name and value in quotes.
     fn eat_vector_option(&mut self, options: &mut IndexOptions) -> Result<bool> {
         // TiDB's request for a columnar replica, which the index does not need here.
@@ -128,6 +136,7 @@ impl Parser<'_> {
         loop {
             if self.eat_index_type(kind, options)?
                 || (kind == KeyKind::Vector && self.eat_vector_option(options)?)
+                || ((kind == KeyKind::Primary || self.is_kw("NONCLUSTERED")) && self.eat_clustering()?)
             {
                 continue;
             }

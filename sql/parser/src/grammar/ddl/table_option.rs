@@ -67,6 +67,7 @@ impl Parser<'_> {
             "ENGINE_ATTRIBUTE",
             "SECONDARY_ENGINE_ATTRIBUTE",
             "SECONDARY_ENGINE",
+            "SHARD_ROW_ID_BITS",
             "STORAGE",
             "START",
             "TTL",
@@ -131,6 +132,9 @@ impl Parser<'_> {
             "AUTO_RANDOM_BASE" => TableOption::AutoRandomBase(self.unsigned()?),
             "AUTO_ID_CACHE" | "PRE_SPLIT_REGIONS" => {
                 TableOption::Other { name, value: self.unsigned()?.to_string() }
+            }
+            "SHARD_ROW_ID_BITS" => {
+                return self.unsupported("SHARD_ROW_ID_BITS; use an AUTO_RANDOM primary key");
             }
             "COMMENT" => TableOption::Comment(self.catalog_string()?),
             "TTL" => self.ttl()?,

@@ -5,6 +5,7 @@ pub(super) mod literal;
 mod operand;
 pub(super) mod search_key;
 pub(super) mod stored_function;
+mod sys_functions;
 pub(super) mod vector;
 
 use rutile_error::{Error, Result};

@@ -54,6 +54,12 @@ pub(super) fn bind_stored_function(
     let (definer, view) = binder.uses.principal();
     let default_database = || binder.uses.view_database().map_or_else(|| binder.ctx.current_database(), Ok);
     let db = call.schema.as_deref().map_or_else(default_database, Ok)?.to_owned();
+    if binder.ctx.schema.name_case().same_database(&db, "sys")
+        && binder.mode.definition_columns.is_empty()
+        && let Some(bound) = super::sys_functions::bind(binder, call, names)?
+    {
+        return Ok(bound);
+    }
     if view.is_none() && binder.mode.definition_columns.is_empty() {
         // An account without the privilege must not learn whether the function exists.
         binder.ctx.environment.security_context().check_routine(
