@@ -88,6 +88,18 @@ impl Assessment {
         is_unavailable || (is_lagging && !self.findings.iter().any(has_cause))
     }
 
+    /// Returns the findings as they are shown to people: a process that is down is one finding, which includes
+    /// its consequences.
+    #[must_use]
+    pub fn summarized_findings(&self) -> Vec<Finding> {
+        let mut findings = self.findings.clone();
+        if let Ok(redundancy) = self.redundancy() {
+            redundancy.merge_outages(&mut findings);
+        }
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+        findings
+    }
+
     /// Returns whether the stores are TiKV's, whose progress cannot be observed.
     #[must_use]
     pub fn is_on_tikv(&self) -> bool {

@@ -3,9 +3,10 @@
 use maud::{Markup, PreEscaped, html};
 use plotters::coord::Shift;
 use plotters::prelude::*;
+use rutile_monitor::history::HistorySample;
 
 use crate::heat::Strip;
-use crate::history::{HistorySample, Period, SLOTS};
+use crate::window::Window;
 
 /// Marker colors that the style sheet matches and overrides.
 const LINE: RGBColor = RGBColor(0, 0, 1);
@@ -46,21 +47,20 @@ fn svg(
 pub fn line(
     label: &str,
     samples: &[HistorySample],
-    period: Period,
-    value: fn(&HistorySample) -> Option<f64>,
+    window: Window,
+    value: &dyn Fn(&HistorySample) -> Option<f64>,
     unit: fn(f64) -> String,
 ) -> Markup {
     let points: Vec<(u64, f64)> =
-        samples.iter().filter_map(|sample| Some((period.slot_of(sample), value(sample)?))).collect();
+        samples.iter().filter_map(|sample| Some((window.position(sample)?, value(sample)?))).collect();
     let max_value = points.iter().map(|(_, value)| *value).filter(|value| *value > 0.0).reduce(f64::max);
-    let first = period.first_slot();
     svg((380, 140), &format!("{label}, at most {}", unit(max_value.unwrap_or(0.0))), false, |area| {
         let mut chart = ChartBuilder::on(&area)
             .margin(8)
             .margin_right(24)
             .x_label_area_size(16)
             .y_label_area_size(56)
-            .build_cartesian_2d(first..first + SLOTS, 0.0..max_value.unwrap_or(1.0) * 1.1)?;
+            .build_cartesian_2d(0..window.slots, 0.0..max_value.unwrap_or(1.0) * 1.1)?;
         chart
             .configure_mesh()
             .disable_x_mesh()
@@ -72,7 +72,7 @@ pub fn line(
             .set_all_tick_mark_size(3)
             .x_labels(5)
             .y_labels(5)
-            .x_label_formatter(&|slot| period.label(*slot))
+            .x_label_formatter(&|slot| window.label(*slot))
             .y_label_formatter(&|value| unit(*value))
             .draw()?;
         for run in points.chunk_by(|a, b| a.0 + 1 == b.0) {
@@ -86,11 +86,11 @@ pub fn line(
 
 /// Draws a heat map with time from left to right and keys from top to bottom. `top` accesses per second get
 /// the brightest color.
-pub fn heat(label: &str, strip: &Strip, top: f64) -> Markup {
+pub fn heat(label: &str, strip: &Strip, window: Window, top: f64) -> Markup {
     let level = |rate: &f64| {
         (*rate > 0.0).then(|| (((rate / top).sqrt() * HEAT.len() as f64) as usize).min(HEAT.len() - 1))
     };
-    svg((SLOTS as u32, strip.bands.len() as u32), label, true, |area| {
+    svg((window.slots as u32, strip.bands.len() as u32), label, true, |area| {
         for (y, band) in (0..).zip(&strip.bands) {
             let mut x = 0;
             for run in band.chunk_by(|a, b| level(a) == level(b)) {

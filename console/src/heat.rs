@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{HistorySample, Period, SLOTS};
-use crate::key_samples::Spot;
-use crate::keys::{self, KeyOwner};
+use rutile_monitor::history::{HistorySample, SLOTS};
+use rutile_monitor::key_samples::Spot;
+use rutile_monitor::keys::{self, KeyOwner};
+
+use crate::window::Window;
 
 /// Limits per heat map, which bound the size of the page.
 const OWNERS_MAX: usize = 20;
@@ -21,12 +23,16 @@ pub struct Strip {
 }
 
 /// Returns the strips of the most accessed tables and indexes, in key order. `weight` selects the count to
-/// use from each spot.
-pub fn strips(samples: &[HistorySample], period: Period, weight: impl Fn(&Spot) -> u64) -> Vec<Strip> {
+/// use from each spot. Owners for which `is_shown` is false are left out.
+pub fn strips(
+    samples: &[HistorySample],
+    window: Window,
+    weight: impl Fn(&Spot) -> u64,
+    is_shown: impl Fn(KeyOwner) -> bool,
+) -> Vec<Strip> {
     let mut owners: BTreeMap<KeyOwner, BTreeMap<Vec<u8>, Vec<(usize, f64)>>> = BTreeMap::new();
-    let first = period.first_slot();
     for sample in samples {
-        let slot = period.slot_of(sample).saturating_sub(first).min(SLOTS - 1) as usize;
+        let slot = window.position(sample).unwrap_or_default() as usize;
         for spot in sample.spots.iter().filter(|spot| weight(spot) > 0) {
             let key = spot.key();
             owners
@@ -38,7 +44,7 @@ pub fn strips(samples: &[HistorySample], period: Period, weight: impl Fn(&Spot) 
         }
     }
     // Background catalog traffic would be the brightest line in an idle cluster.
-    owners.remove(&KeyOwner::Catalog);
+    owners.retain(|owner, _| *owner != KeyOwner::Catalog && is_shown(*owner));
     let sum = |accesses: &Vec<(usize, f64)>| accesses.iter().map(|(_, rate)| rate).sum::<f64>();
     let mut owners: Vec<_> =
         owners.into_iter().map(|(owner, keys)| (keys.values().map(sum).sum::<f64>(), owner, keys)).collect();
@@ -78,8 +84,8 @@ fn position(key: &[u8], (min_key, max_key): (&[u8], &[u8])) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::PERIODS;
-    use crate::key_samples::{SPOTS_MAX, condense};
+    use rutile_monitor::history::PERIODS;
+    use rutile_monitor::key_samples::{SPOTS_MAX, condense};
 
     #[test]
     fn hot_key_appears_in_its_band() {
@@ -89,8 +95,12 @@ mod tests {
         let spots = condense((0..10_000).map(|row| spot(row, 1)).chain([spot(7_800, 5_000)]).collect());
         assert!(spots.len() < SPOTS_MAX);
         assert_eq!(spots.iter().map(Spot::accesses).sum::<u64>(), 15_000);
-        let strips =
-            strips(&[HistorySample { spots, ..HistorySample::default() }], PERIODS[0], Spot::accesses);
+        let strips = strips(
+            &[HistorySample { spots, ..HistorySample::default() }],
+            Window::whole(PERIODS[0]),
+            Spot::accesses,
+            |_| true,
+        );
         let bright: Vec<usize> =
             (0..BANDS_PER_OWNER_MAX).filter(|band| strips[0].bands[*band][0] > 2_000.0).collect();
         assert_eq!((bright, &strips[0].hottest.0), (vec![12], &spot(7_800, 0).key()));

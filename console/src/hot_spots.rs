@@ -7,11 +7,11 @@ use rutile_catalog::meta;
 use rutile_client::Client;
 use rutile_health::checks::HOT_SPOT;
 use rutile_health::{Finding, Severity};
+use rutile_monitor::keys::{self, KeyOwner};
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::InfoSchema;
 use serde::Deserialize;
 
-use crate::keys::{self, KeyOwner};
 use crate::survey::{Survey, get};
 use crate::timeout::with_timeout;
 
@@ -58,7 +58,9 @@ pub async fn findings(client: &Client, survey: &Survey) -> Vec<Finding> {
         loaded.version,
         databases.map(|(database, tables)| (database, tables.into_iter().map(Arc::new).collect::<Vec<_>>())),
     );
-    spots.into_iter().map(|spot| describe(spot, &schema)).collect()
+    let owner = |spot: &HotSpot| keys::split(&hex::decode(&spot.prefix).unwrap_or_default()).0;
+    let existing = spots.into_iter().filter(|spot| keys::exists(owner(spot), &schema));
+    existing.take(FINDINGS_MAX).map(|spot| describe(spot, owner(spot), &schema)).collect()
 }
 
 /// Returns the spots that have most of the load of their table or index, hottest first.
@@ -77,13 +79,10 @@ fn concentrated(reported: &[HotSpot], stores: usize) -> Vec<&HotSpot> {
         }
     }
     spots.sort_by_key(|spot| std::cmp::Reverse(spot.load));
-    spots.truncate(FINDINGS_MAX);
     spots
 }
 
-fn describe(spot: &HotSpot, schema: &InfoSchema) -> Finding {
-    let prefix = hex::decode(&spot.prefix).unwrap_or_default();
-    let owner = keys::split(&prefix).0;
+fn describe(spot: &HotSpot, owner: KeyOwner, schema: &InfoSchema) -> Finding {
     let (cause, remedy) = match spot.pattern {
         Pattern::Ascending if matches!(owner, KeyOwner::Table(_, Some(_))) => (
             "its keys ascend, so one store takes all inserts",
@@ -95,7 +94,7 @@ fn describe(spot: &HotSpot, schema: &InfoSchema) -> Finding {
         ),
         Pattern::OneKey => (
             "most requests go to one key, which no split can spread",
-            "Cache its value, or divide it among several rows.",
+            "Cache its value, or divide it among several rows. information_schema.RUTILE_HOT_KEYS has the key.",
         ),
         Pattern::Spread => (
             "one region serves most of the cluster's requests",

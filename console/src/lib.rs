@@ -1,10 +1,11 @@
 //! Web console: server-rendered pages without JavaScript, served on the status port of every SQL server.
 //!
-//! - `recorder` writes this server's activity to the `history` that is stored in the cluster.
+//! - `recorder` writes this server's activity to the history that is stored in the cluster.
 //! - [`survey`] collects the status of all processes, and [`findings`] derives problems and advice from it.
 //! - [`progress`] observes the voters, and [`redundancy`] decides from that which processes can be stopped.
 //! - [`assessment`] combines these for the console, the metrics and `rutile doctor`.
 //! - [`hot_spots`] names the tables and indexes whose load stays on one store.
+//! - `regressions` reports the statements that a new plan has slowed down.
 //! - `login` authenticates accounts.
 //! - `pages` renders the results.
 
@@ -15,19 +16,18 @@ mod damage;
 mod encryption;
 pub mod findings;
 mod heat;
-mod history;
 pub mod hot_spots;
-mod key_samples;
-mod keys;
 mod login;
 mod pages;
 pub mod progress;
 mod recorder;
 pub mod redundancy;
+mod regressions;
 mod servers;
 pub mod survey;
 mod timeout;
 mod units;
+mod window;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;

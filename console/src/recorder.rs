@@ -1,56 +1,42 @@
 //! Periodically records this server's statement statistics in the history. The server that is assigned the
-//! monitoring also records store metrics and key access samples.
+//! monitoring also records the load of all processes, store metrics and key access samples.
 
-use std::collections::{BTreeSet, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rutile_base::clock::now_ms;
+use rutile_base::usage::ResourceUsage;
 use rutile_client::Client;
 use rutile_cluster::records;
 use rutile_cluster::tasks::ClusterTask;
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
-use rutile_monitor::statements::{PlanSample, Summary, Totals};
-use serde::{Deserialize, Serialize};
+use rutile_health::Finding;
+use rutile_monitor::history::{Description, HistorySample, Latencies, PERIODS, ProcessLoad, StatementTotals};
+use rutile_monitor::key_samples::Spot;
+use rutile_monitor::plans;
+use rutile_monitor::statements::{Summary, Totals, statement_id};
 
-use crate::Console;
 use crate::assessment::Depth;
-use crate::history::{HistorySample, PERIODS, StatementTotals};
-use crate::key_samples::Spot;
 use crate::survey::Survey;
 use crate::timeout::with_timeout;
+use crate::{Console, regressions};
 
 const TICK_S: u64 = PERIODS[0].slot_s;
 /// Interval after which a statement's description is rewritten. It is also rewritten when its plan changes.
 const DESCRIBE_INTERVAL_S: u64 = 300;
 const SWEEP_INTERVAL_S: u64 = 3600;
-const PLANS_MAX: usize = 3;
+/// Time after which a process that has not answered is forgotten.
+const READING_AGE_MS_MAX: u64 = 600_000;
 const TEXT_BYTES_MAX: usize = 1000;
-const DESCRIPTIONS: &str = "mconsole/d";
-
-/// The text and plans of the statement with a given id in the history.
-#[derive(Serialize, Deserialize)]
-pub struct Description {
-    pub id: u64,
-    pub database: String,
-    /// Normalized SQL text, without literals.
-    pub text: String,
-    /// Plans, most recently seen first.
-    pub plans: Vec<PlanSample>,
-}
-
-impl Description {
-    pub fn key(id: u64) -> Vec<u8> {
-        format!("{DESCRIPTIONS}{id:x}").into_bytes()
-    }
-}
+/// Number of latency buckets that share one in the history of a single statement.
+const MERGED_BUCKETS: usize = 5;
 
 /// A statement's totals as of the last tick.
 struct StatementSnapshot {
-    database: String,
-    text: String,
+    summary: Arc<Summary>,
     totals: Totals,
     described_s: u64,
 }
@@ -58,8 +44,34 @@ struct StatementSnapshot {
 #[derive(Default)]
 struct Recorder {
     snapshots: HashMap<u64, StatementSnapshot>,
+    /// The latest reading of each process, by its id.
+    readings: HashMap<u64, Reading>,
+    /// The plan regressions as of the last tick.
+    regressions: Arc<Mutex<Vec<Finding>>>,
     until_s: u64,
     swept_s: u64,
+}
+
+/// What a process has reported about its usage, and its load since the reading before.
+struct Reading {
+    /// The address under which the process is recorded. A node has several, of which any may fail to answer.
+    address: String,
+    at_ms: u64,
+    usage: ResourceUsage,
+    load: Option<ProcessLoad>,
+}
+
+impl Reading {
+    fn load_since(&self, earlier: &Reading) -> Option<ProcessLoad> {
+        let since =
+            |total: fn(&ResourceUsage) -> u64| total(&self.usage).saturating_sub(total(&earlier.usage));
+        Some(ProcessLoad {
+            millicores: (since(|usage| usage.cpu_ms) * 1000)
+                .checked_div(self.at_ms.checked_sub(earlier.at_ms)?)?,
+            memory_bytes: self.usage.memory_bytes,
+            disk_sync_us: since(|usage| usage.disk_sync_us).checked_div(since(|usage| usage.disk_syncs)),
+        })
+    }
 }
 
 /// Records history until the server stops. Shutdown never interrupts a transaction, because the next start
@@ -67,6 +79,8 @@ struct Recorder {
 pub async fn run(console: &Console) {
     let mut recorder = Recorder { until_s: now_ms() / 1000, swept_s: now_ms() / 1000, ..Recorder::default() };
     let instance = &console.instance;
+    let regressions = Arc::clone(&recorder.regressions);
+    let _source = rutile_health::register(move |findings| findings.extend_from_slice(&regressions.lock()));
     loop {
         let pause = tokio::time::sleep(Duration::from_millis(TICK_S * 1000 - now_ms() % (TICK_S * 1000) + 1));
         let is_stopping = instance.shutdown.run_until_cancelled(pause).await.is_none();
@@ -95,13 +109,17 @@ impl Recorder {
             until_s,
             ..HistorySample::default()
         };
-        self.add_statements(&mut sample, instance.statements.list());
+        let statements = instance.statements.list();
+        let findings = regressions::findings(&statements, &instance.catalog.snapshot());
+        *self.regressions.lock() = findings;
+        self.add_statements(&mut sample, statements);
         let mut is_assigned = false;
         if !is_stopping {
             crate::login::secret(console).await?;
             is_assigned = instance.catalog.membership().is_assigned(ClusterTask::Monitoring).await?;
             if is_assigned {
                 let assessment = console.recent_assessment(Depth::Light).await;
+                sample.processes = self.read_loads(&assessment.survey);
                 add_stores(&mut sample, &assessment.survey, client).await;
             }
         }
@@ -126,44 +144,55 @@ impl Recorder {
     fn add_statements(&mut self, sample: &mut HistorySample, statements: Vec<(Arc<Summary>, Totals)>) {
         let mut previous_snapshots = std::mem::take(&mut self.snapshots);
         for (summary, totals) in statements {
-            let mut hasher = DefaultHasher::new();
-            (&summary.database, summary.digest.as_ref().map(|(hash, _)| hash)).hash(&mut hasher);
-            let id = hasher.finish();
+            let id = statement_id(summary.database.as_deref(), summary.digest.as_ref().map(|(hash, _)| hash));
             // Ignore the previous snapshot if the summary was reset in between.
             let snapshot =
                 previous_snapshots.remove(&id).filter(|known| known.totals.first_seen == totals.first_seen);
             let (previous, described_s) =
                 snapshot.map(|snapshot| (snapshot.totals, snapshot.described_s)).unwrap_or_default();
             if totals.count > previous.count {
-                let cost = StatementTotals {
+                let mut cost = StatementTotals {
                     count: totals.count - previous.count,
                     micros: totals.time.wrapping_sub(previous.time) / 1_000_000,
                     errors: totals.errors - previous.errors,
                     rows: totals.rows_examined - previous.rows_examined,
+                    round_trips: totals.round_trips - previous.round_trips,
+                    lock_waits: totals.lock_waits - previous.lock_waits,
+                    lock_wait_us: totals.lock_wait_us - previous.lock_wait_us,
+                    times: Latencies::default(),
                 };
-                sample.all += cost;
-                sample.statements.insert(id, cost);
+                sample.all.add(&cost);
                 let times = totals.buckets().zip(previous.buckets().chain(std::iter::repeat(0))).enumerate();
-                times
-                    .filter(|(_, (new, old))| new > old)
-                    .for_each(|(bucket, (new, old))| *sample.times.entry(bucket).or_default() += new - old);
+                for (bucket, (new, old)) in times.filter(|(_, (new, old))| new > old) {
+                    *sample.times.0.entry(bucket).or_default() += new - old;
+                    let middle = bucket / MERGED_BUCKETS * MERGED_BUCKETS + MERGED_BUCKETS / 2;
+                    *cost.times.0.entry(middle).or_default() += new - old;
+                }
+                sample.statements.insert(id, cost);
             }
             let plan = |totals: &Totals| totals.plans.first().map(|plan| Arc::clone(&plan.outline));
             let described_s = if plan(&totals) == plan(&previous) { described_s } else { 0 };
-            self.snapshots.insert(
-                id,
-                StatementSnapshot {
-                    database: summary.database.as_deref().unwrap_or_default().to_owned(),
-                    text: summary
-                        .digest
-                        .as_ref()
-                        .map_or("all others", |(_, text)| &text[..text.floor_char_boundary(TEXT_BYTES_MAX)])
-                        .to_owned(),
-                    totals,
-                    described_s,
-                },
-            );
+            self.snapshots.insert(id, StatementSnapshot { summary, totals, described_s });
         }
+    }
+
+    /// Returns the load of each process by the first address at which it has answered. A survey that has been read before gives the
+    /// same loads again.
+    fn read_loads(&mut self, survey: &Survey) -> BTreeMap<String, ProcessLoad> {
+        let mut loads = BTreeMap::new();
+        let mut seen = BTreeSet::new();
+        for process in &survey.processes {
+            let Ok(vitals) = &process.vitals else { continue };
+            let Some(usage) = vitals.usage.filter(|_| seen.insert(vitals.process_id)) else { continue };
+            let earlier = self.readings.remove(&vitals.process_id);
+            let address = earlier.as_ref().map_or(&process.address, |earlier| &earlier.address).clone();
+            let mut reading = Reading { address, at_ms: vitals.now_ms, usage, load: None };
+            reading.load = earlier.and_then(|earlier| reading.load_since(&earlier).or(earlier.load));
+            loads.extend(reading.load.map(|load| (reading.address.clone(), load)));
+            self.readings.insert(vitals.process_id, reading);
+        }
+        self.readings.retain(|_, reading| reading.at_ms + READING_AGE_MS_MAX > now_ms());
+        loads
     }
 }
 
@@ -171,13 +200,16 @@ impl StatementSnapshot {
     /// Builds the description, merging in the plans that other servers have recorded.
     fn description(&self, id: u64, stored: Option<Description>) -> Description {
         let mut plans = self.totals.plans.clone();
-        let stored_plans = stored.into_iter().flat_map(|stored| stored.plans);
-        plans.extend(
-            stored_plans.filter(|other| self.totals.plans.iter().all(|local| local.outline != other.outline)),
-        );
-        plans.sort_by_key(|plan| std::cmp::Reverse(plan.seen_ms));
-        plans.truncate(PLANS_MAX);
-        Description { id, database: self.database.clone(), text: self.text.clone(), plans }
+        plans::add_stored(&mut plans, stored.map(|stored| stored.plans).unwrap_or_default());
+        let digest = self.summary.digest.as_ref();
+        let text = digest.map_or("all others", |(_, text)| &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
+        Description {
+            id,
+            database: self.summary.database.as_deref().unwrap_or_default().to_owned(),
+            digest: digest.map(|(hash, _)| hex::encode(hash)),
+            text: text.to_owned(),
+            plans,
+        }
     }
 }
 
@@ -198,7 +230,7 @@ async fn add_stores(sample: &mut HistorySample, survey: &Survey, client: &Client
 
 /// Deletes the descriptions that no slot references any more.
 async fn sweep(client: &Client) -> Result<()> {
-    let descriptions: Vec<Description> = records::scan_records(client, DESCRIPTIONS.as_bytes()).await?;
+    let descriptions = Description::read_all(client).await?;
     let mut referenced = BTreeSet::new();
     for period in PERIODS {
         referenced

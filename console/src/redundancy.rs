@@ -12,7 +12,7 @@ use rutile_health::{Finding, Severity, checks};
 use rutile_proto::ids::{RegionId, StoreId};
 
 use crate::progress::Progress;
-use crate::survey::{Survey, Topology};
+use crate::survey::{ProcessStatus, SQL_SERVER, Survey, Topology};
 
 /// The least number of voters of which one may fail.
 const REDUNDANT_VOTERS_MIN: usize = 3;
@@ -162,6 +162,50 @@ impl<'a> Redundancy<'a> {
             ends.contains(&Some(vitals.process_id)) && !ends.iter().any(|end| stopped.contains(end))
         })?;
         Some(format!("is affected by the broken link from {from} to {to}"))
+    }
+
+    /// Replaces the findings about each target that does not answer, and about the consequences, by one.
+    pub(crate) fn merge_outages(&self, findings: &mut Vec<Finding>) {
+        let mut outages = Vec::new();
+        for target in self.targets() {
+            let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
+            let is_own = |process: &&ProcessStatus| target.addresses.contains(&process.address);
+            let mut own = self.survey.processes.iter().filter(is_own);
+            let Some(reason) = own.clone().find_map(|process| process.vitals.as_ref().err()) else {
+                continue;
+            };
+            // The SQL server of a node has another port.
+            let is_own_server = |process: &&ProcessStatus| {
+                target.node_id.is_some()
+                    && process.vitals.is_err()
+                    && process.name.starts_with(SQL_SERVER)
+                    && target.addresses.iter().any(|address| host(address) == host(&process.address))
+            };
+            let servers = self.survey.processes.iter().filter(is_own_server).map(|process| &process.address);
+            let addresses: Vec<&String> = target.addresses.iter().chain(servers).collect();
+            let is_about_target = |finding: &Finding| {
+                [checks::UNREACHABLE.name, checks::REPLICAS_BEHIND.name].contains(&finding.check.as_str())
+                    && finding.message.split(' ').any(|word| addresses.iter().any(|address| *address == word))
+            };
+            let is_unreachable =
+                |finding: &&Finding| finding.check == checks::UNREACHABLE.name && is_about_target(finding);
+            let first = findings.iter().find(is_unreachable);
+            let Some(first) = first.filter(|_| own.all(|process| process.vitals.is_err())) else { continue };
+            let message = format!("{} is unreachable and probably down: {reason}", target.name);
+            outages.push(Finding { message, ..first.clone() });
+            findings.retain(|finding| !is_about_target(finding));
+        }
+        let Some(last) = outages.last_mut() else { return };
+        let consequences = [checks::REPLICAS_MISSING.name, checks::NO_REDUNDANCY.name];
+        for finding in findings.extract_if(.., |finding| consequences.contains(&finding.check.as_str())) {
+            let is_redundancy = finding.check == checks::NO_REDUNDANCY.name;
+            let consequence =
+                if is_redundancy { "another failure would interrupt the service" } else { &finding.message };
+            last.message += &format!("; {consequence}");
+        }
+        // What a process reports about itself is often the cause, and stays first.
+        let position = findings.iter().take_while(|finding| finding.disqualifies).count();
+        findings.splice(position..position, outages);
     }
 
     /// Returns the findings about lagging voters, broken links and targets that cannot be stopped.

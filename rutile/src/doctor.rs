@@ -35,7 +35,7 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
     let peers = Peers::new(client.clone(), String::new());
     let assessment = Assessment::settled(&client, &peers).await;
     let survey = &assessment.survey;
-    let mut all_findings = assessment.findings.clone();
+    let mut all_findings = assessment.summarized_findings();
     all_findings.extend(hot_spots::findings(&client, survey).await);
     all_findings.extend(active_jobs::findings(&peers, survey).await);
     say!(
@@ -52,7 +52,10 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
     });
     for topic in topics {
         let topic_findings = || all_findings.iter().filter(move |finding| finding.topic == topic);
-        if survey.pd_error.is_none() && topic_findings().all(|finding| finding.severity == Severity::Info) {
+        // The findings of a topic may be part of that of a process that is down.
+        let mut checked =
+            topic_findings().chain(assessment.findings.iter().filter(|finding| finding.topic == topic));
+        if survey.pd_error.is_none() && checked.all(|finding| finding.severity == Severity::Info) {
             match topic {
                 "backups" if survey.backups.is_empty() => {
                     say!("-        backups: no continuous or scheduled backup is running")

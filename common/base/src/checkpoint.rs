@@ -46,6 +46,8 @@ struct Scope {
 
 thread_local! {
     static STEPS_LEFT: Cell<usize> = const { Cell::new(CHECK_INTERVAL_STEPS) };
+    /// The steps up to the last check.
+    static CHECKED_STEPS: Cell<u64> = const { Cell::new(0) };
     static SINCE_CHECK: Cell<AllocationMeter> = const { Cell::new(AllocationMeter::SINCE_THREAD_START) };
     static SCOPE: RefCell<Option<Scope>> = const { RefCell::new(None) };
 }
@@ -59,8 +61,15 @@ pub fn checkpoint(steps: usize) {
     }
 }
 
+/// Returns the number of steps that the calling thread has accounted for.
+#[must_use]
+pub fn total_steps() -> u64 {
+    CHECKED_STEPS.get().wrapping_add((CHECK_INTERVAL_STEPS - STEPS_LEFT.get()) as u64)
+}
+
 #[cold]
 fn check(steps: usize) {
+    CHECKED_STEPS.set(total_steps().wrapping_add(steps as u64));
     STEPS_LEFT.set(CHECK_INTERVAL_STEPS);
     SINCE_CHECK.set(AllocationMeter::start());
     cpu::at_checkpoint(steps >= LONG_WORK_STEPS);

@@ -22,6 +22,7 @@ pub mod supervisor;
 pub mod system_memory;
 pub mod temp_file;
 pub mod units;
+pub mod usage;
 
 pub use self::memory::{MemoryBudget, MemoryTracker, Reservation};
 

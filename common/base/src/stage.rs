@@ -6,6 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+/// Maximum number of plan nodes whose rows are counted.
+const OPERATORS_MAX: usize = 256;
+
 /// The current activity of a connection's statement, as shown in the State column of SHOW PROCESSLIST (empty
 /// by default), and the counts of its work.
 #[derive(Debug, Default)]
@@ -15,6 +18,8 @@ pub struct ExecutionStage {
     changed: AtomicU64,
     sorted: AtomicU64,
     table_io: Mutex<Vec<(IoTarget, TableIo)>>,
+    /// The ids of plan nodes, each with the number of rows that it has returned.
+    operator_rows: Mutex<Vec<(usize, u64)>>,
 }
 
 /// The rows of a table, or one of its indexes.
@@ -108,6 +113,26 @@ impl ExecutionStage {
     /// Passes the operation counts of each target to `consume`, and resets them.
     pub fn drain_io(&self, mut consume: impl FnMut(IoTarget, TableIo)) {
         self.table_io.lock().drain(..).for_each(|(target, io)| consume(target, io));
+    }
+
+    /// Adds to the number of rows that a plan node has returned.
+    pub fn add_operator_rows(&self, node: usize, rows: u64) {
+        let mut counts = self.operator_rows.lock();
+        match counts.iter().position(|(other, _)| *other == node) {
+            Some(position) => counts[position].1 += rows,
+            None if counts.len() < OPERATORS_MAX => counts.push((node, rows)),
+            None => {}
+        }
+    }
+
+    /// Returns the number of rows that a plan node has returned, or `None` if they were not counted.
+    pub fn operator_rows(&self, node: usize) -> Option<u64> {
+        self.operator_rows.lock().iter().find(|(other, _)| *other == node).map(|(_, rows)| *rows)
+    }
+
+    /// Resets the row counts of all plan nodes.
+    pub fn clear_operator_rows(&self) {
+        self.operator_rows.lock().clear();
     }
 
     /// Adds to the number of sorted rows.

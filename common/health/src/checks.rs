@@ -30,6 +30,7 @@ pub const ALL: &[Check] = &[
     GC_STALLED,
     XA_PREPARED,
     HOT_SPOT,
+    PLAN_REGRESSION,
     OPEN_FILES,
     MIXED_VERSIONS,
     UPGRADE_NOT_FINALIZED,
@@ -209,6 +210,11 @@ pub const XA_PREPARED: Check = Check::new(
 /// The load of a table or index stays on one store.
 pub const HOT_SPOT: Check =
     Check::new("hot-spot", "load", "Spread its keys if that store is the limit.").cluster_wide();
+
+/// A new plan has at least doubled the median latency of a statement.
+pub const PLAN_REGRESSION: Check =
+    Check::new("plan-regression", "load", "Compare its plans on the console's Statements page.")
+        .cluster_wide();
 
 /// A process may open too few files.
 pub const OPEN_FILES: Check =

@@ -8,6 +8,7 @@ use std::time::Duration;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures::future::join_all;
+use rutile_base::usage::ResourceUsage;
 use rutile_base::{clock, cpu, encryption};
 use rutile_health::Finding;
 use rutile_proto::release::Release;
@@ -37,6 +38,8 @@ pub struct Vitals {
     /// A random number, which tells whether two addresses belong to one process.
     pub process_id: u64,
     pub findings: Vec<Finding>,
+    /// `None` if the release does not report it.
+    pub usage: Option<ResourceUsage>,
 }
 
 impl Vitals {
@@ -59,6 +62,7 @@ impl Vitals {
             master_key_id: encryption::master_key().map(|key| key.id()),
             process_id: *PROCESS_ID,
             findings: rutile_health::local_findings(),
+            usage: Some(ResourceUsage::current()),
         }
     }
 

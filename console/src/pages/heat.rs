@@ -2,11 +2,11 @@
 
 use maud::{Markup, html};
 use rutile_error::Result;
+use rutile_monitor::key_samples::Spot;
+use rutile_monitor::keys;
 
 use super::PageRequest;
-use crate::history::SLOTS;
-use crate::key_samples::Spot;
-use crate::{charts, heat, keys, units};
+use crate::{charts, heat, units};
 
 /// A key with at least this share of its table's accesses is labeled.
 const HOT_KEY_SHARE_MIN: f64 = 0.1;
@@ -17,19 +17,27 @@ const HOT_KEY_SHARE_MIN: f64 = 0.1;
 ///
 /// Fails if the history cannot be read.
 pub async fn page(request: &PageRequest) -> Result<Markup> {
-    let (period, samples) = request.history().await?;
+    let (window, samples) = request.history().await?;
     let instance = &request.console.instance;
     let (access_type, weight): (&str, fn(&Spot) -> u64) = match request.query.show.as_str() {
         "reads" => ("reads", |spot| spot.1),
         "writes" => ("writes", |spot| spot.2),
         _ => ("both", |spot| spot.1 + spot.2),
     };
-    let strips = heat::strips(&samples, period, weight);
     let schema = instance.catalog.snapshot();
+    let strips = heat::strips(&samples, window, weight, |owner| keys::exists(owner, &schema));
+    let mut hot_keys = Vec::new();
+    for (key, share) in strips.iter().map(|strip| &strip.hottest) {
+        hot_keys.push(if *share >= HOT_KEY_SHARE_MIN {
+            request.key_values(key, &schema).await
+        } else {
+            None
+        });
+    }
     let top = strips.iter().flat_map(|strip| strip.bands.as_flattened()).copied().fold(0.0, f64::max);
     Ok(html! {
         .bar {
-            (request.periods(period))
+            (request.periods(window))
             (request.switch("Access type", &["both", "reads", "writes"], access_type, |query| &mut query.show))
             span.quiet { "0 " span.scale {} " " (units::count(top)) " keys per second" }
         }
@@ -39,20 +47,20 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
             p.quiet { "No table was accessed in this period. The map is updated every ten seconds." }
         } @else {
             .card.heat {
-                @for strip in &strips {
+                @for (strip, hot_key) in strips.iter().zip(&hot_keys) {
                     @let name = keys::name(strip.owner, &schema);
-                    @let (key, share) = &strip.hottest;
+                    @let (_, share) = &strip.hottest;
                     p {
                         b { (name) }
                         @if *share >= HOT_KEY_SHARE_MIN {
                             br;
-                            span.quiet { ((share * 100.0).round()) " % at " (keys::row_number(key, &schema).unwrap_or_else(|| "one key".to_owned())) }
+                            span.quiet { ((share * 100.0).round()) " % at " (hot_key.as_deref().unwrap_or("one key")) }
                         }
                     }
-                    (charts::heat(&name, strip, top))
+                    (charts::heat(&name, strip, window, top))
                 }
                 span {}
-                .axis.quiet { @for slot in [0, SLOTS / 3, SLOTS / 3 * 2, SLOTS] { span { (period.label(period.first_slot() + slot)) } } }
+                .axis.quiet { @for third in 0..=3 { span { (window.label(window.slots * third / 3)) } } }
             }
             p.quiet { "Keys ascend downwards. A bright line is a hot spot; a diagonal is a key that grows with time. A scan is counted at its start key." }
         }

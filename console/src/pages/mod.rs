@@ -6,7 +6,9 @@ mod jobs;
 mod overview;
 mod runbook;
 mod sessions;
+mod statement;
 mod statements;
+mod tables;
 mod undo;
 
 use std::sync::Arc;
@@ -21,18 +23,24 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use maud::{DOCTYPE, Markup, html};
+use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::Result;
+use rutile_executor::system_tables::diagnosis;
+use rutile_monitor::history::{HistorySample, PERIODS, Period};
+use rutile_monitor::keys;
 use rutile_net::RemoteAddr;
 use rutile_net::client_certificate::TlsSession;
+use rutile_schema::model::InfoSchema;
 use serde::Deserialize;
 
-use crate::Console;
-use crate::history::{HistorySample, PERIODS, Period};
 use crate::login::{self, ConsoleUser};
+use crate::window::Window;
+use crate::{Console, charts, units};
 
-const PAGES: [(&str, &str); 7] = [
+const PAGES: [(&str, &str); 8] = [
     ("/", "Overview"),
     ("/cluster", "Cluster"),
+    ("/tables", "Tables"),
     ("/heat", "Heat map"),
     ("/statements", "Statements"),
     ("/sessions", "Sessions"),
@@ -41,7 +49,13 @@ const PAGES: [(&str, &str); 7] = [
 ];
 /// The page that only findings link to.
 const RUNBOOK: (&str, &str) = ("/runbook", "Runbook");
+/// The page of one statement.
+const STATEMENT: (&str, &str) = ("/statement", "Statement");
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// Time after which a statement of a page is killed.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(13);
+/// Number of parts of a chart, a click on which zooms in on it.
+const ZOOM_PARTS: u32 = 6;
 const FORM_BYTES_MAX: usize = 1024;
 const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'self'; img-src data:; form-action 'self'; frame-ancestors 'none'";
@@ -60,6 +74,8 @@ pub fn router(console: Arc<Console>) -> Router {
             get(async |request: PageRequest| request.page(sessions::page(&request)).await)
                 .post(sessions::kill),
         )
+        .route(STATEMENT.0, get(async |request: PageRequest| request.page(statement::page(&request)).await))
+        .route("/tables", get(async |request: PageRequest| request.page(tables::page(&request)).await))
         .route("/jobs", get(async |request: PageRequest| request.page(jobs::page(&request)).await))
         .route("/undo", get(async |request: PageRequest| request.page(undo::page(&request)).await))
         .route(RUNBOOK.0, get(async |request: PageRequest| request.page(runbook::page(&request)).await))
@@ -105,19 +121,41 @@ struct PageQuery {
     period: String,
     show: String,
     live: String,
-    /// The subject of the undo page, which links do not carry over.
+    /// A part of the history, instead of the period.
+    zoom: String,
+    /// The subject of a page, which links to other pages do not carry over.
     database: String,
     table: String,
     transaction: String,
+    digest: String,
+    search: String,
+    sort: String,
 }
 
 impl PageQuery {
+    /// Returns a link with all parameters.
     fn link(&self, path: &str) -> String {
-        let params = [("period", &self.period), ("show", &self.show), ("live", &self.live)]
-            .into_iter()
-            .filter(|(_, value)| !value.is_empty());
-        let query: Vec<String> = params.map(|(name, value)| format!("{name}={value}")).collect();
-        if query.is_empty() { path.to_owned() } else { format!("{path}?{}", query.join("&")) }
+        let params = [
+            ("period", &self.period),
+            ("show", &self.show),
+            ("live", &self.live),
+            ("zoom", &self.zoom),
+            ("database", &self.database),
+            ("table", &self.table),
+            ("transaction", &self.transaction),
+            ("digest", &self.digest),
+            ("search", &self.search),
+            ("sort", &self.sort),
+        ];
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        let query = query.extend_pairs(params.into_iter().filter(|(_, value)| !value.is_empty())).finish();
+        if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+    }
+
+    /// Returns the parameters that links to other pages carry over.
+    fn shared(&self) -> PageQuery {
+        let PageQuery { period, live, zoom, .. } = self.clone();
+        PageQuery { period, live, zoom, ..PageQuery::default() }
     }
 }
 
@@ -144,18 +182,38 @@ impl FromRequestParts<Arc<Console>> for PageRequest {
 }
 
 impl PageRequest {
-    /// Returns the history of the selected period. The default is 3 hours, or 15 minutes if there is no older
+    /// Returns the history of the selected window. The default is 3 hours, or 15 minutes if there is no older
     /// data yet.
-    async fn history(&self) -> Result<(Period, Vec<HistorySample>)> {
+    async fn history(&self) -> Result<(Window, Vec<HistorySample>)> {
         let client = &self.console.instance.client;
         let [minutes, hours, ..] = PERIODS;
-        let chosen = PERIODS.into_iter().find(|period| period.name == self.query.period);
-        let samples = chosen.unwrap_or(hours).read(client).await?;
+        let period = PERIODS.into_iter().find(|period| period.name == self.query.period);
+        let chosen = Window::parse(&self.query.zoom).or(period.map(Window::whole));
+        let window = chosen.unwrap_or(Window::whole(hours));
+        let mut samples = window.period.read(client).await?;
         if chosen.is_none() && samples.iter().all(|sample| minutes.slot_of(sample) >= minutes.first_slot()) {
-            Ok((minutes, minutes.read(client).await?))
-        } else {
-            Ok((chosen.unwrap_or(hours), samples))
+            return Ok((Window::whole(minutes), minutes.read(client).await?));
         }
+        samples.retain(|sample| window.position(sample).is_some());
+        Ok((window, samples))
+    }
+
+    /// Runs a statement as the account that has logged in. Returns its rows as text, or a message.
+    async fn run(&self, statement: ConsoleQuery<'_>) -> Result<Vec<Vec<String>>, String> {
+        let rows = statement.run(&self.console.instance, &self.user.access.account, &self.user.host);
+        match tokio::time::timeout(STATEMENT_TIMEOUT, rows).await {
+            Ok(rows) => rows.map_err(|error| error.to_string()),
+            Err(_) => Err(format!(
+                "This takes too long for the console. Run it in an SQL client: {}",
+                statement.text()
+            )),
+        }
+    }
+
+    /// Formats the values of a key, as far as the account may read them.
+    async fn key_values(&self, key: &[u8], schema: &InfoSchema) -> Option<String> {
+        let may_read = |database: &str, table: &str| diagnosis::may_read(&self.user.access, database, table);
+        keys::values(key, schema, &self.console.instance.client, &may_read).await
     }
 
     /// Renders links to this page that each set one query parameter to another value.
@@ -178,8 +236,62 @@ impl PageRequest {
         }
     }
 
-    fn periods(&self, current: Period) -> Markup {
-        self.switch("Period", &PERIODS.map(|period| period.name), current.name, |query| &mut query.period)
+    /// Returns a link to this page for a part of the window.
+    fn zoom_link(&self, window: Window, from: f64, until: f64) -> String {
+        PageQuery { zoom: window.part(from, until), ..self.query.clone() }.link(&self.path)
+    }
+
+    /// Renders the links that choose a period, and that zoom and move the window.
+    fn periods(&self, window: Window) -> Markup {
+        let is_zoomed = !self.query.zoom.is_empty();
+        let link = |period: Period| PageQuery {
+            period: period.name.to_owned(),
+            zoom: String::new(),
+            ..self.query.clone()
+        };
+        html! {
+            nav.switch aria-label="Period" {
+                @for period in PERIODS {
+                    a href=(link(period).link(&self.path)) aria-current=[(period == window.period && !is_zoomed).then_some("true")] { (period.name) }
+                }
+            }
+            nav.switch aria-label="Zoom" {
+                @if window.can_zoom_in() { a href=(self.zoom_link(window, 2.0 / 3.0, 1.0)) { "Zoom in" } }
+                @if is_zoomed {
+                    a href=(self.zoom_link(window, -1.0, 2.0)) { "Zoom out" }
+                    a href=(self.zoom_link(window, -0.5, 0.5)) { "Earlier" }
+                    a href=(self.zoom_link(window, 0.5, 1.5)) { "Later" }
+                }
+            }
+        }
+    }
+
+    /// Renders a card with the latest value and its chart. A click on the chart zooms in around that time.
+    fn chart(
+        &self,
+        title: &str,
+        (window, samples): &(Window, Vec<HistorySample>),
+        value: &dyn Fn(&HistorySample) -> Option<f64>,
+        unit: fn(f64) -> String,
+    ) -> Markup {
+        let part = |number: u32| {
+            let position =
+                |offset: f64| ((f64::from(number) + offset) / f64::from(ZOOM_PARTS)).clamp(0.0, 1.0);
+            self.zoom_link(*window, position(-0.25), position(1.25))
+        };
+        html! {
+            section.card {
+                h2.quiet { (title) }
+                p.figure { (samples.iter().rev().take(2).find_map(value).map_or_else(|| "–".to_owned(), unit)) }
+                .chart {
+                    (charts::line(title, samples, *window, value, unit))
+                    // The links in the bar do the same for the keyboard.
+                    @if window.can_zoom_in() {
+                        .zoom aria-hidden="true" { @for number in 0..ZOOM_PARTS { a href=(part(number)) tabindex="-1" {} } }
+                    }
+                }
+            }
+        }
     }
 
     async fn page(&self, content: impl Future<Output = Result<Markup>>) -> Response {
@@ -190,7 +302,7 @@ impl PageRequest {
         let status = if content.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let title = PAGES
             .into_iter()
-            .chain([RUNBOOK])
+            .chain([RUNBOOK, STATEMENT])
             .find(|(path, _)| *path == self.path)
             .map_or("", |(_, title)| title);
         let is_live = !self.query.live.is_empty();
@@ -201,7 +313,7 @@ impl PageRequest {
                 strong { "Rutile" }
                 nav aria-label="Pages" {
                     @for (path, title) in PAGES {
-                        a href=(self.query.link(path)) aria-current=[(path == self.path).then_some("page")] { (title) }
+                        a href=(self.query.shared().link(path)) aria-current=[(path == self.path).then_some("page")] { (title) }
                     }
                 }
                 a href=(toggled.link(&self.path)) { @if is_live { "Stop auto-refresh" } @else { "Auto-refresh" } }
@@ -247,6 +359,26 @@ fn table(label: &str, titles: &[&str], rows: &Markup, empty_text: &str) -> Marku
             }
         }
     }
+}
+
+/// Parses a number in the result of a statement. NULL gives 0.
+fn number(text: &str) -> f64 {
+    text.parse().unwrap_or_default()
+}
+
+/// Formats the microseconds in the result of a statement.
+fn duration(micros: &str) -> String {
+    units::seconds(number(micros) / 1e6)
+}
+
+/// Formats the Unix seconds in the result of a statement.
+fn moment(unix_s: &str) -> String {
+    units::time(number(unix_s) as u64, "%a %H:%M:%S")
+}
+
+/// Renders the rows of a statement with `render`, or else its error.
+fn or_error(rows: Result<Vec<Vec<String>>, String>, render: impl FnOnce(&[Vec<String>]) -> Markup) -> Markup {
+    rows.map_or_else(|reason| html! { p.verdict.problem role="alert" { (reason) } }, |rows| render(&rows))
 }
 
 fn login_page(error: Option<String>) -> Html<String> {

@@ -3,17 +3,17 @@
 use maud::{Markup, html};
 use rutile_error::Result;
 use rutile_health::Severity;
+use rutile_monitor::history::HistorySample;
 
 use super::PageRequest;
 use crate::assessment::Depth;
-use crate::history::HistorySample;
 use crate::timeout::with_timeout;
-use crate::{charts, units};
+use crate::units;
 
 const CHARTS: [(&str, fn(&HistorySample) -> Option<f64>, fn(f64) -> String); 6] = [
     ("Statements per second", |sample| Some(sample.per_second(sample.all.count)), units::count),
-    ("Latency, median", |sample| sample.quantile(0.5), units::seconds),
-    ("Latency, 99th percentile", |sample| sample.quantile(0.99), units::seconds),
+    ("Latency, median", |sample| sample.times.quantile(0.5), units::seconds),
+    ("Latency, 99th percentile", |sample| sample.times.quantile(0.99), units::seconds),
     ("Errors per second", |sample| Some(sample.per_second(sample.all.errors)), units::count),
     ("Space used", |sample| Some(sample.used_bytes? as f64), units::bytes),
     ("Under-replicated regions", |sample| Some(sample.regions_lacking_replicas? as f64), units::count),
@@ -30,7 +30,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     let (assessment, history) =
         tokio::join!(request.console.recent_assessment(Depth::Full), with_timeout(request.history()));
     let survey = &assessment.survey;
-    let findings = &assessment.findings;
+    let findings = assessment.summarized_findings();
     let stores = &survey.topology.stores;
     let (class, verdict) = match findings.first().map(|worst| worst.severity) {
         None | Some(Severity::Info) => ("well", "Healthy"),
@@ -52,16 +52,10 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
                 }
             }
         }
-        @if let Ok((period, samples)) = &history {
-            .bar { (request.periods(*period)) span.quiet { "All SQL servers; times in UTC." } }
+        @if let Ok(history) = &history {
+            .bar { (request.periods(history.0)) span.quiet { "All SQL servers; times in UTC." } }
             .grid {
-                @for (title, value, unit) in CHARTS {
-                    section.card {
-                        h2.quiet { (title) }
-                        p.figure { (samples.iter().rev().take(2).find_map(value).map_or_else(|| "–".to_owned(), unit)) }
-                        (charts::line(title, samples, *period, value, unit))
-                    }
-                }
+                @for (title, value, unit) in CHARTS { (request.chart(title, history, &value, unit)) }
             }
         }
     })

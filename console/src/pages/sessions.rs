@@ -1,4 +1,5 @@
-//! Sessions page: running statements, open transactions and lock waits, with buttons to kill them.
+//! Sessions page: running statements, open transactions and lock waits, with buttons to kill them, and past
+//! lock waits.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +10,20 @@ use maud::{Markup, html};
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_engine::instance::kill::KillRequest;
 use rutile_engine::instance::resource_groups::GroupUsage;
+use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
+use rutile_monitor::keys;
 use serde::Deserialize;
 
-use super::{PageRequest, table};
-use crate::keys;
+use super::{PageRequest, duration, moment, or_error, table};
 use crate::servers::{ActiveSession, ServerStatus, Servers};
 use crate::timeout::with_timeout;
 
 const KILL_PRIVILEGES: &[Global] = &[Global::SUPER, Global::CONNECTION_ADMIN];
 const ROWS_MAX: usize = 100;
+/// Maximum length of the statements in a past wait.
+const TEXT_BYTES_MAX: usize = 1500;
 
 /// Renders the sessions page.
 ///
@@ -29,7 +33,11 @@ const ROWS_MAX: usize = 100;
 pub async fn page(request: &PageRequest) -> Result<Markup> {
     let instance = &request.console.instance;
     let can_kill = request.user.access.has_any_global(KILL_PRIVILEGES);
-    let (servers, waits) = tokio::join!(Servers::ask(instance), with_timeout(instance.client.lock_waits()));
+    let (servers, waits, past_waits) = tokio::join!(
+        Servers::ask(instance),
+        with_timeout(instance.client.lock_waits()),
+        request.run(ConsoleQuery::LockWaits)
+    );
     let waits = waits.unwrap_or_default();
     let schema = instance.catalog.snapshot();
     let mut sessions: Vec<(&ServerStatus, &ActiveSession)> = servers
@@ -38,6 +46,10 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
         .flat_map(|server| server.sessions.iter().map(move |session| (server, session)))
         .collect();
     sessions.sort_by_key(|(_, session)| std::cmp::Reverse(session.seconds));
+    let mut key_values = BTreeMap::new();
+    for wait in waits.iter().take(ROWS_MAX) {
+        key_values.insert(wait.txn, request.key_values(&wait.key, &schema).await.unwrap_or_default());
+    }
     let rows = html! {
         @for (server, session) in sessions.iter().take(ROWS_MAX) {
             tr id=(session.id) {
@@ -55,7 +67,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
                             None => { "transaction " (wait.wait_for_txn) },
                         }
                         br;
-                        span.quiet { (keys::name(keys::split(&wait.key).0, &schema)) " " (keys::row_number(&wait.key, &schema).unwrap_or_default()) }
+                        span.quiet { (keys::name(keys::split(&wait.key).0, &schema)) " " (key_values.get(&wait.txn).map_or("", String::as_str)) }
                     }
                     @let blocked = waits.iter().filter(|wait| Some(wait.wait_for_txn) == session.transaction).count();
                     @if blocked > 0 { span.chip.problem { "blocks " (blocked) } }
@@ -68,8 +80,36 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
         p.quiet { "Running statements and open transactions." }
         @for address in &servers.unreachable { p { span.chip.problem { "The SQL server at " (address) " is unreachable" } } }
         (table("Sessions", &["Connection", "Seconds", "Statement", "Locks", "Actions"], &rows, "No active sessions."))
+        h2 { "Past lock waits and deadlocks" }
+        (or_error(past_waits, past_lock_waits))
+        h2 { "Resource groups" }
         (resource_groups(&servers.reachable))
     })
+}
+
+fn past_lock_waits(waits: &[Vec<String>]) -> Markup {
+    let party = |connection: &str, text: &str| {
+        html! {
+            @if connection.is_empty() { span.quiet { "unknown" } } @else {
+                code.lines { (text[..text.floor_char_boundary(TEXT_BYTES_MAX)]) } br; span.quiet { "connection " (connection) }
+            }
+        }
+    };
+    let rows = html! {
+        @for row in waits {
+            @if let [start, wait_us, outcome, database, table, key, waiter, waiting, holder, holding] = &row[..] {
+                tr {
+                    td.unbroken { (moment(start)) br; span.chip.problem[outcome != "GRANTED"] { (outcome.to_lowercase()) } }
+                    td.unbroken { (duration(wait_us)) }
+                    td { @if !table.is_empty() { (database) "." (table) } br; span.quiet { (key) } }
+                    td { (party(waiter, waiting)) }
+                    td { (party(holder, holding)) }
+                }
+            }
+        }
+    };
+    let titles = ["Time (UTC)", "Wait", "Row", "Waiting statement", "Statements of the holder"];
+    table("Past lock waits", &titles, &rows, "No deadlock, and no wait of half a second or more.")
 }
 
 /// Renders the usage of the resource groups, summed over the servers.

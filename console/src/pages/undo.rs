@@ -1,16 +1,11 @@
 //! Undo page: the recent transactions on a table, and the preview of a reversal. Both are statements of the
 //! logged-in account, which therefore sees only what it may read. The page changes nothing.
 
-use std::time::Duration;
-
 use maud::{Markup, html};
 use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::Result;
 
 use super::{PageRequest, table};
-
-/// Time after which a statement is killed. It is below the timeout of the page.
-const STATEMENT_TIMEOUT: Duration = Duration::from_secs(13);
 
 /// Renders the undo page.
 ///
@@ -20,13 +15,13 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(13);
 pub async fn page(request: &PageRequest) -> Result<Markup> {
     let query = &request.query;
     let content = match query.transaction.parse::<u64>() {
-        Ok(id) => run(request, ConsoleQuery::Preview { id }).await.map(|rows| preview(id, &rows)),
+        Ok(id) => request.run(ConsoleQuery::Preview { id }).await.map(|rows| preview(id, &rows)),
         Err(_) if query.database.is_empty() || query.table.is_empty() => {
             Ok(html! { p.quiet { "Name a table to list the transactions that have recently changed it." } })
         }
         Err(_) => {
             let statement = ConsoleQuery::Transactions { database: &query.database, table: &query.table };
-            run(request, statement).await.map(|rows| list(request, &rows))
+            request.run(statement).await.map(|rows| list(request, &rows))
         }
     };
     Ok(html! {
@@ -40,19 +35,6 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
             Err(reason) => p.verdict.problem role="alert" { (reason) },
         }
     })
-}
-
-async fn run(request: &PageRequest, statement: ConsoleQuery<'_>) -> Result<Vec<Vec<String>>, String> {
-    let user = &request.user;
-    let rows = statement.run(&request.console.instance, &user.access.account, &user.host);
-    match tokio::time::timeout(STATEMENT_TIMEOUT, rows).await {
-        Ok(rows) => rows.map_err(|error| error.to_string()),
-        Err(_) => Err(
-            "This takes too long for the console. Run SHOW TRANSACTIONS or FLASHBACK TRANSACTION … DRY RUN \
-                       in an SQL client."
-                .to_owned(),
-        ),
-    }
 }
 
 fn list(request: &PageRequest, transactions: &[Vec<String>]) -> Markup {

@@ -243,6 +243,7 @@ impl DiskState {
 
     /// Records the duration of a Raft log sync.
     pub(crate) fn record_sync(&self, duration: Duration) {
+        rutile_base::usage::add_disk_sync(duration);
         let (count, total) = &mut *self.syncs.lock();
         *count = count.saturating_add(1);
         *total += duration;

@@ -11,7 +11,9 @@ use smallvec::SmallVec;
 /// Maximum number of sampled keys.
 const SAMPLES_MAX: usize = 4096;
 /// Length to which the keys are truncated.
-pub const KEY_BYTES_MAX: usize = 40;
+pub const KEY_BYTES_MAX: usize = 256;
+/// Length up to which a key needs no allocation.
+const INLINE_KEY_BYTES_MAX: usize = 40;
 /// Maximum number of keys sampled from one request.
 const KEYS_MAX: usize = 4;
 
@@ -35,10 +37,10 @@ pub struct SampledRequest {
     pub span: Option<(Bytes, Bytes)>,
 }
 
-/// A truncated key, which needs no allocation.
-type ShortKey = SmallVec<[u8; KEY_BYTES_MAX]>;
+/// A truncated key.
+type ShortKey = SmallVec<[u8; INLINE_KEY_BYTES_MAX]>;
 
-/// A [`SampledRequest`] as it is recorded. A request with one key allocates nothing.
+/// A [`SampledRequest`] as it is recorded. A request with one short key allocates nothing.
 struct RecordedRequest {
     access: KeyAccess,
     keys: SmallVec<[ShortKey; 1]>,
@@ -145,5 +147,15 @@ mod tests {
         let writes: u64 = drained.iter().map(|sample| sample.writes).sum();
         assert!(drained.len() <= SAMPLES_MAX && (600_000..1_400_000).contains(&writes), "{writes}");
         assert!(samples.take().is_empty());
+    }
+
+    #[test]
+    fn only_very_long_keys_are_truncated() {
+        let samples = KeySamples::default();
+        for length in [100, 1000] {
+            samples.record(KeyAccess::Read, [&Bytes::from(vec![b'k'; length])]);
+        }
+        let lengths: Vec<usize> = samples.take().iter().map(|sample| sample.key.len()).collect();
+        assert_eq!(lengths, [100, KEY_BYTES_MAX]);
     }
 }

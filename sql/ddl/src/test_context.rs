@@ -133,6 +133,7 @@ pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
         definitions: OnceLock::new(),
         rules: std::sync::OnceLock::new(),
         stopwords: std::sync::OnceLock::new(),
+        date_params: Box::default(),
         variable_types: None,
         programs: None,
         memory_queue: None,

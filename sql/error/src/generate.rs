@@ -38,6 +38,15 @@ macro_rules! errors {
                 }
             }
 
+            /// Returns the message of the first entry with this number, with names in braces for its values.
+            #[allow(unreachable_patterns)]
+            pub fn template_of(code: u16) -> Option<&'static str> {
+                match code {
+                    $($( $code => Some($text), )+)+
+                    _ => None,
+                }
+            }
+
             /// Returns whether the error concerns the computation of a value, rather than a lock, a limit or
             /// the statement as a whole.
             pub fn is_evaluation(&self) -> bool {

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Execution;
 use crate::activity::{EventTotals, StatementTotals, picos};
+use crate::lock_waits::StatementText;
 use crate::statements::Summary;
 use crate::status::{Counter, StatusCounters, statement_kind};
 
@@ -37,7 +38,7 @@ pub struct StatementEvent {
     pub start: u64,
     pub execution: Execution,
     pub text: String,
-    /// The digest hash and text, once the statement has finished.
+    /// The digest hash and text. A server of release 0.5.0 has them only once the statement has finished.
     pub digest: Option<([u8; 32], String)>,
     pub database: Option<String>,
     /// The event id of the transaction that was open when the statement started.
@@ -240,11 +241,23 @@ impl SessionEvents {
         })
     }
 
+    /// Returns the remembered statements of the open transaction, oldest first.
+    pub fn transaction_statements(&self) -> Vec<StatementText> {
+        let Some((transaction, _)) = &self.open else { return Vec::new() };
+        // The statement that has begun the transaction is the event before it.
+        let own = self.statements().filter(|statement| statement.id + 1 >= transaction.id);
+        let describe = |statement: StatementEvent| {
+            StatementText::new(&statement.text, statement.digest.as_ref().map(|(_, text)| text.as_str()))
+        };
+        own.map(describe).collect()
+    }
+
     /// Describes the statement that has been running since `start`.
     pub fn running_statement(
         &self,
         start: Instant,
         text: String,
+        digest: Option<([u8; 32], String)>,
         database: Option<String>,
     ) -> StatementEvent {
         StatementEvent {
@@ -252,6 +265,7 @@ impl SessionEvents {
             start: self.timer(start),
             execution: Execution { elapsed: start.elapsed(), ..Execution::default() },
             text,
+            digest,
             database,
             transaction: self.open_id(),
             ..StatementEvent::default()

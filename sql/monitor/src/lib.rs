@@ -1,11 +1,19 @@
-//! Statement monitoring: status counters, recent events, summaries, the slow query log and the audit log.
+//! Statement monitoring: status counters, recent events, summaries, past lock waits, the history of the
+//! cluster, the slow query log and the audit log.
 //!
-//! The session reports an [`Execution`] at the end of each statement. The results are exposed through tables
-//! in `performance_schema` and `mysql`.
+//! The session reports an [`Execution`] at the end of each statement. The results are exposed through system
+//! tables and the console.
 
 pub mod activity;
+mod age;
 pub mod audit;
 pub mod events;
+pub mod history;
+pub mod key_samples;
+pub mod keys;
+pub mod lock_waits;
+pub mod plans;
+pub mod slow_executions;
 pub mod slow_log;
 pub mod statements;
 pub mod status;
@@ -26,6 +34,11 @@ pub struct Execution {
     pub tmp_tables: u64,
     /// Sequential waits for other processes.
     pub round_trips: u64,
+    /// The number of waits for row locks, and their total time.
+    #[serde(default)]
+    pub lock_waits: u64,
+    #[serde(default)]
+    pub lock_wait_us: u64,
     pub warnings: u64,
     /// The error number, or 0 on success.
     pub error: u16,

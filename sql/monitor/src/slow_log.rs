@@ -348,9 +348,10 @@ impl SlowLogWriter {
         let mut text = String::with_capacity(256 + entry.text.len());
         let Execution { rows_sent, rows_examined, round_trips, error, .. } = entry.execution;
         let seconds = entry.execution.elapsed.as_secs_f64();
+        let lock_seconds = entry.execution.lock_wait_us as f64 / 1e6;
         let _ = write!(
             text,
-            "# Time: {}\n# User@Host: {}  Id: {:>5}\n# Query_time: {seconds:.6}  Lock_time: 0.000000 Rows_sent: {rows_sent}  Rows_examined: {rows_examined}",
+            "# Time: {}\n# User@Host: {}  Id: {:>5}\n# Query_time: {seconds:.6}  Lock_time: {lock_seconds:.6} Rows_sent: {rows_sent}  Rows_examined: {rows_examined}",
             format_time(entry.ended, settings),
             entry.user_host,
             entry.connection,

@@ -5,6 +5,8 @@
 //! summary without a digest.
 
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -13,20 +15,26 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Execution;
+use crate::plans::{self, MEDIAN_SAMPLES, PlanSample, SampledExecution, TableRead};
+use crate::slow_executions::{self, SlowExecution};
 use rutile_parser::text::secrets::redact_start;
 use rutile_parser::{Digest, ParseOptions};
 
 /// Maximum number of summaries.
 const SUMMARIES_MAX: usize = 3000;
-/// Approximate size of a summary.
-pub const SUMMARY_BYTES: usize = 4 << 10;
+/// Approximate size of a summary with long texts and three plans, without its slowest executions.
+pub const SUMMARY_BYTES: usize = 16 << 10;
 /// Maximum length of a sample statement text.
 const SAMPLE_BYTES_MAX: usize = 1024;
 /// A sample older than this is replaced by the next execution, regardless of its latency.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(60);
-const PLANS_MAX: usize = 3;
-/// Number of initial executions whose plans are always sampled.
-const PLAN_SAMPLE_FIRST: u64 = 16;
+/// Number of different error numbers that are counted for a statement.
+const ERROR_CODES_MAX: usize = 16;
+/// Memory for the slowest executions of all statements.
+const SLOW_EXECUTIONS_BYTES_MAX: usize = 8 << 20;
+/// Every execution of a new plan is sampled until its median is known. Plans that keep changing stop this
+/// once there are so many samples, plus one for every so many executions.
+const EAGER_PLAN_SAMPLES: u64 = 128;
 /// Execution time between later plan samples, which limits the overhead to about 0.1 %.
 const PLAN_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of latency buckets. As in MySQL, they start at 10 µs, with 50 per power of ten.
@@ -50,6 +58,8 @@ type Key = (Option<Box<str>>, [u8; 32]);
 pub struct StatementSummaries {
     by_digest: DashMap<Key, Arc<Summary>, ahash::RandomState>,
     overflow: Arc<Summary>,
+    /// The size of the slow executions that were added since all were last measured.
+    added_bytes: AtomicUsize,
 }
 
 /// The summary of one digest in one database.
@@ -86,53 +96,40 @@ pub struct Totals {
     pub round_trips: u64,
     /// Number of executions with a full table scan.
     pub scans: u64,
-    #[serde(with = "age")]
+    #[serde(with = "crate::age")]
     pub first_seen: Instant,
-    #[serde(with = "age")]
+    #[serde(with = "crate::age")]
     pub last_seen: Instant,
     pub sample: Option<QuerySample>,
-    /// The most recent distinct plans among the sampled executions.
-    #[serde(skip)]
+    /// The number of waits for row locks, and their total time.
+    #[serde(default)]
+    pub lock_waits: u64,
+    #[serde(default)]
+    pub lock_wait_us: u64,
+    /// The number of failed executions by error number.
+    #[serde(default)]
+    pub errors_by_code: BTreeMap<u16, u64>,
+    /// The distinct plans among the sampled executions, the most recent first.
+    #[serde(default)]
     pub plans: Vec<PlanSample>,
+    /// The slowest executions, the slowest first.
+    #[serde(default)]
+    pub slowest: Vec<SlowExecution>,
+    #[serde(skip)]
+    plan_samples: u64,
     /// Execution time since the last plan sample.
     #[serde(skip)]
     time_since_plan_sample: Duration,
     buckets: Box<[u32]>,
 }
 
-/// A plan and the sampled executions that used it.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct PlanSample {
-    pub outline: Arc<str>,
-    pub count: u64,
-    pub time: Duration,
-    pub seen_ms: u64,
-}
-
 /// A sample execution.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct QuerySample {
     pub text: Box<[u8]>,
-    #[serde(with = "age")]
+    #[serde(with = "crate::age")]
     pub seen: Instant,
     pub time: u64,
-}
-
-/// Serializes an instant as the time that has elapsed since, which does not depend on the server's clock.
-mod age {
-    use std::time::{Duration, Instant};
-
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub fn serialize<S: Serializer>(instant: &Instant, serializer: S) -> Result<S::Ok, S::Error> {
-        instant.elapsed().serialize(serializer)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Instant, D::Error> {
-        let age = Duration::deserialize(deserializer)?;
-        let now = Instant::now();
-        Ok(now.checked_sub(age).unwrap_or(now))
-    }
 }
 
 impl Default for Totals {
@@ -155,7 +152,12 @@ impl Default for Totals {
             first_seen: now,
             last_seen: now,
             sample: None,
+            lock_waits: 0,
+            lock_wait_us: 0,
+            errors_by_code: BTreeMap::new(),
             plans: Vec::new(),
+            slowest: Vec::new(),
+            plan_samples: 0,
             time_since_plan_sample: Duration::ZERO,
             buckets: Box::default(),
         }
@@ -179,7 +181,7 @@ impl Totals {
         self.buckets.iter().map(|count| u64::from(*count))
     }
 
-    /// Adds the executions of another server, except for their plans. Both must have at least one.
+    /// Adds the executions of another server. Both must have at least one.
     fn merge(&mut self, other: Totals) {
         self.count += other.count;
         self.time = self.time.wrapping_add(other.time);
@@ -194,6 +196,13 @@ impl Totals {
         self.tmp_tables += other.tmp_tables;
         self.round_trips += other.round_trips;
         self.scans += other.scans;
+        self.lock_waits += other.lock_waits;
+        self.lock_wait_us += other.lock_wait_us;
+        for (code, count) in other.errors_by_code {
+            *self.errors_by_code.entry(code).or_default() += count;
+        }
+        plans::merge(&mut self.plans, other.plans);
+        slow_executions::add(&mut self.slowest, other.slowest);
         self.first_seen = self.first_seen.min(other.first_seen);
         self.last_seen = self.last_seen.max(other.last_seen);
         for (total, count) in self.buckets.iter_mut().zip(&other.buckets) {
@@ -207,7 +216,45 @@ impl Totals {
     }
 }
 
+/// Returns the number that stands for a statement in the history.
+pub fn statement_id(database: Option<&str>, digest: Option<&[u8; 32]>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (database, digest).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The details of an execution that its summary asks for.
+#[derive(Clone, Copy)]
+pub struct Wanted {
+    /// For [`Summary::add_plan`].
+    pub plan: bool,
+    /// For [`StatementSummaries::add_slow_execution`].
+    pub slow_execution: bool,
+}
+
 impl SummaryReport {
+    /// Returns the [`statement_id`].
+    pub fn id(&self) -> u64 {
+        statement_id(self.database.as_deref(), self.digest.as_ref().map(|(hash, _)| hash))
+    }
+
+    /// Returns an execution whose text is whole, if one has been kept.
+    pub fn complete_execution(&self) -> Option<&SlowExecution> {
+        self.totals.slowest.iter().find(|slow| slow.is_complete)
+    }
+
+    /// Returns the `CREATE GLOBAL BINDING` that asks for one of the statement's plans, if there is one that
+    /// matches the statement.
+    pub fn binding(&self, plan: &PlanSample) -> Option<String> {
+        let (digest, _) = self.digest.as_ref()?;
+        let slow = self.complete_execution()?;
+        // The value of a parameter can change the digest, as in `ORDER BY ?`.
+        if Digest::new(slow.text.as_bytes(), slow.options()).hash() != *digest {
+            return None;
+        }
+        plan.binding(&slow.text, slow.options())
+    }
+
     /// Sums the reports that have the same database and digest.
     pub fn merge(reports: Vec<SummaryReport>) -> Vec<SummaryReport> {
         let mut merged = BTreeMap::<_, SummaryReport>::new();
@@ -224,8 +271,8 @@ impl SummaryReport {
 }
 
 impl Summary {
-    /// Records an execution of `text` that ended at `now`. Returns whether its plan should be sampled.
-    pub fn add(&self, execution: &Execution, now: Instant, text: &[u8], options: ParseOptions) -> bool {
+    /// Records an execution of `text` that ended at `now`.
+    pub fn add(&self, execution: &Execution, now: Instant, text: &[u8], options: ParseOptions) -> Wanted {
         let time = execution.elapsed.as_nanos() as u64 * 1000;
         let bucket = BUCKET_ENDS.partition_point(|end| *end < time).min(BUCKETS - 1);
         let mut totals = self.totals.lock();
@@ -237,7 +284,16 @@ impl Summary {
         totals.count += 1;
         totals.time = totals.time.wrapping_add(time);
         totals.time_min = totals.time_min.min(time);
-        totals.errors += u64::from(execution.error != 0);
+        if execution.error != 0 {
+            totals.errors += 1;
+            if totals.errors_by_code.len() < ERROR_CODES_MAX
+                || totals.errors_by_code.contains_key(&execution.error)
+            {
+                *totals.errors_by_code.entry(execution.error).or_default() += 1;
+            }
+        }
+        totals.lock_waits += execution.lock_waits;
+        totals.lock_wait_us += execution.lock_wait_us;
         totals.warnings += execution.warnings;
         totals.rows_affected += execution.rows_affected;
         totals.rows_sent += execution.rows_sent;
@@ -256,32 +312,53 @@ impl Summary {
             let text = redact_start(text, options, SAMPLE_BYTES_MAX).into();
             totals.sample = Some(QuerySample { text, seen: now, time });
         }
+        let is_plan_new = totals.plans.first().is_none_or(|plan| plan.streak < MEDIAN_SAMPLES as u64);
         // Ignore this execution's own time unless it is long. Otherwise slow executions would dominate the
         // samples.
-        let should_sample = totals.count <= PLAN_SAMPLE_FIRST
+        let should_sample = (is_plan_new
+            && totals.plan_samples < EAGER_PLAN_SAMPLES + totals.count / EAGER_PLAN_SAMPLES)
             || totals.time_since_plan_sample.max(execution.elapsed) >= PLAN_SAMPLE_INTERVAL;
         totals.time_since_plan_sample =
             if should_sample { Duration::ZERO } else { totals.time_since_plan_sample + execution.elapsed };
-        should_sample
+        Wanted {
+            plan: should_sample,
+            slow_execution: slow_executions::qualifies(&totals.slowest, execution.elapsed, now),
+        }
     }
 
-    /// Records the plan of a sampled execution.
-    pub fn add_plan(&self, outline: String, time: Duration) {
+    /// Records the plan of a sampled execution. `reads` is called if the plan is new.
+    pub fn add_plan(
+        &self,
+        outline: &str,
+        execution: SampledExecution,
+        reads: impl FnOnce() -> Vec<TableRead>,
+    ) {
         let outline = &outline[..outline.floor_char_boundary(2 * SAMPLE_BYTES_MAX)];
-        let plans = &mut self.totals.lock().plans;
-        let existing = plans.extract_if(.., |plan| *plan.outline == *outline).next();
-        let (count, time) = existing.map_or((1, time), |previous| (previous.count + 1, previous.time + time));
-        plans.truncate(PLANS_MAX - 1);
-        plans.insert(
-            0,
-            PlanSample { outline: outline.into(), count, time, seen_ms: rutile_base::clock::now_ms() },
-        );
+        let mut totals = self.totals.lock();
+        totals.plan_samples += 1;
+        plans::add_sample(&mut totals.plans, outline, execution, reads);
     }
 
-    /// Returns the current totals, or `None` if nothing has been recorded.
-    pub fn totals(&self) -> Option<Totals> {
-        let totals = self.totals.lock();
-        (totals.count > 0).then(|| totals.clone())
+    /// Returns a copy, or `None` if nothing has been recorded. It has the plans and the slowest executions
+    /// only `with_details`.
+    pub fn report(&self, with_details: bool) -> Option<SummaryReport> {
+        let mut totals = self.totals(with_details)?;
+        if !with_details {
+            totals.plans.clear();
+        }
+        Some(SummaryReport { database: self.database.clone(), digest: self.digest.clone(), totals })
+    }
+
+    /// Returns the current totals, or `None` if nothing has been recorded. The slowest executions are copied
+    /// only `with_slowest`.
+    fn totals(&self, with_slowest: bool) -> Option<Totals> {
+        let mut totals = self.totals.lock();
+        let mut slowest = std::mem::take(&mut totals.slowest);
+        slow_executions::expire(&mut slowest, Instant::now());
+        let copy =
+            Totals { slowest: if with_slowest { slowest.clone() } else { Vec::new() }, ..totals.clone() };
+        totals.slowest = slowest;
+        (copy.count > 0).then_some(copy)
     }
 }
 
@@ -303,11 +380,46 @@ impl StatementSummaries {
         Arc::clone(&self.by_digest.entry(key.clone()).or_insert_with(new))
     }
 
-    /// Returns all summaries that have at least one execution.
+    /// Adds one of the slowest executions to a summary. If those of all summaries take too much memory, the
+    /// fastest of them are dropped.
+    pub fn add_slow_execution(&self, summary: &Summary, execution: SlowExecution) {
+        const ADDED_BYTES_MAX: usize = SLOW_EXECUTIONS_BYTES_MAX / 4;
+        let bytes = execution.bytes();
+        slow_executions::add(&mut summary.totals.lock().slowest, [execution]);
+        if self.added_bytes.fetch_add(bytes, Ordering::Relaxed) < ADDED_BYTES_MAX {
+            return;
+        }
+        self.added_bytes.store(0, Ordering::Relaxed);
+        let summaries = self.all();
+        let mut sizes = Vec::new();
+        for summary in &summaries {
+            sizes.extend(
+                summary.totals.lock().slowest.iter().map(|slow| (slow.execution.elapsed, slow.bytes())),
+            );
+        }
+        sizes.sort_unstable();
+        let mut kept_bytes = 0;
+        let first_dropped = sizes.into_iter().rfind(|(_, bytes)| {
+            kept_bytes += bytes;
+            kept_bytes > SLOW_EXECUTIONS_BYTES_MAX - ADDED_BYTES_MAX
+        });
+        if let Some((floor, _)) = first_dropped {
+            for summary in summaries {
+                summary.totals.lock().slowest.retain(|slow| slow.execution.elapsed > floor);
+            }
+        }
+    }
+
+    fn all(&self) -> Vec<Arc<Summary>> {
+        self.by_digest.iter().map(|entry| Arc::clone(&entry)).chain([Arc::clone(&self.overflow)]).collect()
+    }
+
+    /// Returns all summaries that have at least one execution, without their slowest executions.
     pub fn list(&self) -> Vec<(Arc<Summary>, Totals)> {
-        let summaries = self.by_digest.iter().map(|entry| Arc::clone(&entry));
-        let summaries: Vec<_> = summaries.chain([Arc::clone(&self.overflow)]).collect();
-        summaries.into_iter().filter_map(|summary| summary.totals().map(|totals| (summary, totals))).collect()
+        self.all()
+            .into_iter()
+            .filter_map(|summary| summary.totals(false).map(|totals| (summary, totals)))
+            .collect()
     }
 
     /// Returns the number of digests.
@@ -315,14 +427,9 @@ impl StatementSummaries {
         self.by_digest.len()
     }
 
-    /// Returns copies of all summaries that have at least one execution.
-    pub fn report(&self) -> Vec<SummaryReport> {
-        let report = |(summary, totals): (Arc<Summary>, Totals)| SummaryReport {
-            database: summary.database.clone(),
-            digest: summary.digest.clone(),
-            totals,
-        };
-        self.list().into_iter().map(report).collect()
+    /// Returns the [report](Summary::report) of each summary that has at least one execution.
+    pub fn report(&self, with_details: bool) -> Vec<SummaryReport> {
+        self.all().into_iter().filter_map(|summary| summary.report(with_details)).collect()
     }
 
     /// Resets all summaries.
@@ -352,7 +459,7 @@ mod tests {
             let execution = Execution { elapsed: Duration::from_millis(millis), ..Execution::default() };
             let summary = statements.summary(text.as_bytes(), ParseOptions::default(), None);
             summary.add(&execution, Instant::now(), text.as_bytes(), ParseOptions::default());
-            let sent = serde_json::to_vec(&statements.report()[0]).unwrap();
+            let sent = serde_json::to_vec(&statements.report(true)[0]).unwrap();
             serde_json::from_slice::<SummaryReport>(&sent).unwrap()
         };
         let merged = SummaryReport::merge(vec![report("DO 1", 1), report("DO 2", 9), report("DO 3", 2)]);
@@ -364,6 +471,27 @@ mod tests {
         );
         assert_eq!(&*totals.sample.as_ref().unwrap().text, b"DO 2");
         assert_eq!(SummaryReport::merge(vec![report("DO 1", 1), report("SELECT 1", 1)]).len(), 2);
+    }
+
+    #[test]
+    fn slowest_executions_of_all_statements_share_a_fixed_memory() {
+        let statements = StatementSummaries::default();
+        let options = ParseOptions::default();
+        for number in 1..=2500 {
+            let text = format!("SELECT c{number} FROM t WHERE a = '{}'", "x".repeat(7000));
+            let execution = Execution { elapsed: Duration::from_micros(number), ..Execution::default() };
+            let summary = statements.summary(text.as_bytes(), options, None);
+            assert!(summary.add(&execution, Instant::now(), text.as_bytes(), options).slow_execution);
+            let slow = SlowExecution::new(execution, text.as_bytes(), Some(&[]), options, Vec::new());
+            statements.add_slow_execution(&summary, slow);
+        }
+        let kept: Vec<_> =
+            statements.report(true).into_iter().flat_map(|report| report.totals.slowest).collect();
+        assert!(
+            kept.len() > 500
+                && kept.iter().map(SlowExecution::bytes).sum::<usize>() <= SLOW_EXECUTIONS_BYTES_MAX
+        );
+        assert!(kept.iter().all(|slow| slow.execution.elapsed > Duration::from_micros(1000)));
     }
 
     #[test]

@@ -368,6 +368,7 @@ impl Conn {
             text: prepared.text.clone(),
             parse_options: Some(prepared.parse_options),
             params: execute.params,
+            date_params: execute.dates,
             set_vars: Arc::clone(&prepared.set_vars),
             prepared: Some(id),
             cached,

@@ -201,6 +201,7 @@ impl Server {
                 supervisor::spawn("memory-watch", Arc::clone(&shared.instance).watch_memory()),
                 supervisor::spawn("audit-log", Arc::clone(&shared.instance).tick_audit_log()),
                 supervisor::spawn("lock-waits", Arc::clone(&shared.instance).expedite_lock_holders()),
+                supervisor::spawn("lock-wait-history", Arc::clone(&shared.instance).record_lock_waits()),
                 supervisor::spawn("runaways", Arc::clone(&shared.instance).watch_runaways()),
                 supervisor::spawn("account-shares", Arc::clone(&shared.instance).watch_shares()),
                 supervisor::spawn("admission", Arc::clone(&shared.instance.admission).run()),

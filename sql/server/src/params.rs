@@ -6,7 +6,7 @@ use mysql_common::constants::ColumnType;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::DerivedParam;
 use rutile_types::field_type::Family;
-use rutile_types::{Charset, Datum, Decimal, Duration, MysqlType, Time};
+use rutile_types::{Charset, Datum, Decimal, Duration, Time};
 
 use super::codec::PayloadReader;
 
@@ -23,6 +23,12 @@ pub struct BoundTypes {
     types: Vec<ParamType>,
     /// Attribute names. Parameters have empty names.
     names: Vec<String>,
+}
+
+impl BoundTypes {
+    fn is_date(&self, index: usize) -> bool {
+        self.types.get(index).is_some_and(|ty| ty.tp == ColumnType::MYSQL_TYPE_DATE)
+    }
 }
 
 /// The parameters that a statement takes.
@@ -50,6 +56,8 @@ pub struct Execute {
     pub cursor: bool,
     /// One value per parameter.
     pub params: Vec<Datum>,
+    /// The positions of the parameters that are DATEs. Their values look like those of DATETIMEs.
+    pub dates: Vec<usize>,
     /// The query attributes that follow the parameters.
     pub attributes: Attributes,
 }
@@ -86,7 +94,9 @@ pub fn decode_execute(
     let values = read_values(&mut reader, total, signature, bound, long_data, charset, with_attributes);
     let execute = values.map(|mut params| {
         let attributes = bound.names.iter().skip(count).cloned().zip(params.drain(count..)).collect();
-        Execute { cursor, params, attributes }
+        let is_date = |index: &usize| matches!(params[*index], Datum::Time(_)) && bound.is_date(*index);
+        let dates = (0..count).filter(is_date).collect();
+        Execute { cursor, params, dates, attributes }
     });
     if bound.types.len().saturating_sub(count) + bound.names.iter().map(String::len).sum::<usize>()
         > KEPT_NAME_BYTES_MAX
@@ -155,6 +165,10 @@ fn read_values(
         match long_data.get_mut(index).and_then(Option::take) {
             Some(bytes) => Ok(text_or_bytes(param_type?, &bytes, charset)),
             None if nulls[index / 8] & (1 << (index % 8)) != 0 => Ok(Datum::Null),
+            // An attribute has no type but that of its value.
+            None if index >= signature.count && bound.is_date(index) => {
+                Ok(Datum::String(read_datetime(reader, "DATE")?.0.format_date()))
+            }
             None => read_value(
                 reader,
                 param_type?,
@@ -213,7 +227,7 @@ fn read_value(
         }
         C::MYSQL_TYPE_FLOAT => Datum::Double(f64::from(f32::from_le_bytes(reader.array()?))),
         C::MYSQL_TYPE_DOUBLE => Datum::Double(f64::from_le_bytes(reader.array()?)),
-        C::MYSQL_TYPE_DATE => date_value(read_datetime(reader, "DATE")?.0.to_date(), derived),
+        C::MYSQL_TYPE_DATE => Datum::Time(read_datetime(reader, "DATE")?.0.to_date()),
         // The value of a parameter has six fractional digits, but a whole second is stored in a string
         // without them.
         C::MYSQL_TYPE_DATETIME | C::MYSQL_TYPE_TIMESTAMP => match read_datetime(reader, "DATETIME")? {
@@ -256,16 +270,6 @@ fn read_value(
         | C::MYSQL_TYPE_JSON => text_or_bytes(param_type, reader.lenenc_bytes()?, charset),
         _ => return Err(wrong_arguments()),
     })
-}
-
-/// Converts a DATE parameter to the form that its context needs. A `Datum::Time` parameter is a DATETIME, so
-/// it would gain a time of day as a string or a number.
-fn date_value(date: Time, derived: Option<&DerivedParam>) -> Datum {
-    match derived.map(|derived| &derived.ty) {
-        Some(ty) if ty.is_temporal() || ty.tp == MysqlType::Year => Datum::Time(date),
-        Some(ty) if ty.is_numeric() => Datum::Int(date.date_number()),
-        _ => Datum::String(date.format_date()),
-    }
 }
 
 /// Formats a DATETIME with a time zone offset, which conversions to a temporal type apply.
@@ -378,7 +382,10 @@ mod tests {
             let execute =
                 decode_execute(&payload(bound), params(3), &mut types, &mut [], Charset::Utf8mb4, false)
                     .unwrap();
-            assert_eq!(execute, Execute { cursor: false, params: expected.clone(), attributes: vec![] });
+            assert_eq!(
+                execute,
+                Execute { cursor: false, params: expected.clone(), dates: vec![], attributes: vec![] }
+            );
         }
     }
 
@@ -412,8 +419,10 @@ mod tests {
         };
         let text = || Some(DerivedParam::default_type());
         let date = [4, 0xe4, 7, 1, 2];
-        assert_eq!(read(C::MYSQL_TYPE_DATE, &date, text()), Datum::from("2020-01-02"));
-        assert_eq!(read(C::MYSQL_TYPE_DATE, &date, Some(FieldType::bigint())), Datum::Int(20_200_102));
+        assert_eq!(
+            read(C::MYSQL_TYPE_DATE, &date, text()),
+            Datum::Time(Time::datetime(2020, 1, 2, 0, 0, 0, 0))
+        );
         assert_eq!(read(C::MYSQL_TYPE_DATETIME, &date, text()), Datum::from("2020-01-02 00:00:00"));
         let with_offset = [13, 0xe4, 7, 1, 2, 3, 4, 5, 0, 0, 0, 0, 0xa6, 0xff];
         assert_eq!(

@@ -39,7 +39,7 @@ impl Conn {
         let signature = Signature { count: prepared.params, derived: &prepared.derived_params };
         let decoded = decode_execute(&body[4..], signature, types, long_data, charset, with_attributes);
         let Ok(execute) = decoded else { return false };
-        if execute.cursor {
+        if execute.cursor || !execute.dates.is_empty() {
             return false;
         }
         let text = prepared.text.clone();

@@ -3,6 +3,7 @@
 Usage: console.py first-visit|work|afterwards SQL_PORT CONSOLE_URL
 """
 
+import contextlib
 import itertools
 import os
 import random
@@ -16,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pymysql
 from playwright.sync_api import expect, sync_playwright
 
-PAGES = ["", "cluster", "heat", "statements", "sessions", "jobs", "undo"]
+PAGES = ["", "cluster", "tables", "heat", "statements", "sessions", "jobs", "undo"]
 PICTURES = os.environ.get("CONSOLE_PICTURES")
 PORT, SITE = int(sys.argv[2]), sys.argv[3]
 
@@ -61,6 +62,9 @@ def shop():
         "CREATE TABLE item (id INT PRIMARY KEY, price INT, stock INT)",
         "CREATE TABLE sale (id INT PRIMARY KEY AUTO_INCREMENT, item INT, KEY (item))",
         "CREATE USER admin IDENTIFIED BY 'a', watcher IDENTIFIED BY 'w', clerk IDENTIFIED BY 'c'",
+        "CREATE TABLE counter (name VARCHAR(20) PRIMARY KEY, hits INT)",
+        "INSERT INTO counter VALUES ('Front Page', 0)",
+        "CREATE TABLE dropped (id INT PRIMARY KEY)",
         "GRANT ALL ON *.* TO admin",
         "GRANT PROCESS ON *.* TO watcher",
     )
@@ -81,9 +85,43 @@ def shop():
         db.execute("SELECT * FROM item WHERE price = %s", random.randrange(5000))
         db.execute("UPDATE item SET stock = stock - 1 WHERE id = %s", item)
         db.execute("INSERT INTO sale (item) VALUES (%s)", item)
+        db.execute("UPDATE counter SET hits = hits + 1 WHERE name = 'front page'")
+        db.execute("REPLACE INTO dropped VALUES (1)")
+        if sales % 10 == 0:
+            db.execute("SELECT id FROM item WHERE stock = %s", 7000 + sales)
         time.sleep(0.03)
+    db.execute("DROP TABLE dropped")
     db.execute(f"BACKUP DATABASE shop TO 'file://{os.getcwd()}/backups/shop'")
     return db
+
+
+def open_statement(page, words):
+    """Searches the list, and returns the address of the first statement's page."""
+    shows(page, "statements")
+    page.get_by_role("searchbox").fill(words)
+    with page.expect_navigation():
+        page.keyboard.press("Enter")
+    with page.expect_navigation():
+        page.locator(".statement a").first.press("Enter")
+    return page.url.removeprefix(SITE)
+
+
+def statements(page, db):
+    shows(page, "statements", r"`price` = \?", "2 plans")
+    picture(page, "statements")
+    shows(page, "statements?sort=average&search=select+item+where")
+    expect(page.locator(".statement").first).to_contain_text("`stock` = ?")
+    shows(page, open_statement(page, "select item where price"), r"Current plan[\s\S]*index:price[\s\S]*(Slower|Faster) plan[\s\S]*TableFullScan")
+    address = open_statement(page, "select item where stock")
+    shows(page, address, r"CREATE INDEX `idx_stock` ON `shop`.`item`", r"stock = 7\d+", r"estimated +actual")
+    picture(page, "statement")
+    page.locator(".zoom").first.locator("a").last.click()
+    expect(page.get_by_role("link", name="Zoom out")).to_be_visible()
+    expect(page.locator("main")).to_contain_text("`stock` = ?")
+    shows(page, "statements?show=index+advice", "CREATE INDEX `idx_stock`")
+    with contextlib.suppress(pymysql.IntegrityError):
+        db.execute("INSERT INTO counter VALUES ('Front Page', 1)")
+    shows(page, open_statement(page, "insert counter"), "10621Duplicate entry")
 
 
 def work(page):
@@ -94,15 +132,16 @@ def work(page):
     log_in(page, "admin", "a")
     shows(page, "", "Stores up: 3 of 3", r"Space used[1-9]")
     picture(page, "overview")
-    shows(page, "cluster", "Placement driver pd2", r"Leader of \d+ of", r"store \d+, leader")
+    shows(page, "cluster", "Placement driver pd2", r"Leader of \d+ of", r"store \d+, leader", r"Memory of \S+ MiB", r"Disk latency of \S+ [µm]s")
     picture(page, "cluster")
-    shows(page, "statements", r"`price` = \?", r"Current plan[\s\S]*index:price[\s\S]*(Slower|Faster) plan[\s\S]*TableFullScan")
-    page.locator("details:not([open]) summary", has_text="2 plans").evaluate_all("all => all.forEach(one => one.click())")
-    picture(page, "statements")
+    shows(page, "tables", r"shop.item20 k\d")
+    picture(page, "tables")
+    statements(page, db)
     light = page.evaluate("getComputedStyle(document.body).backgroundColor")
     page.emulate_media(color_scheme="dark")
     assert page.evaluate("getComputedStyle(document.body).backgroundColor") != light
-    shows(page, "heat?show=writes", r"shop.item\d+ % at id 14242", "shop.sale, index item")
+    shows(page, "heat?show=writes", r"shop.item\d+ % at id 14242", "shop.sale, index item", "at name 'Front Page'")
+    expect(page.locator("main")).not_to_contain_text("not in use")
     picture(page, "heat")
     shows(page, "jobs", "shop.item.csvdone", r"backupshop to \S+done 100 %", "add index")
     picture(page, "jobs")
@@ -117,14 +156,15 @@ def work(page):
     shows(page, "sessions", f"waits for {holder.connection.thread_id()} at", "shop.item id 7", "<i>")
     picture(page, "sessions")
     page.set_viewport_size({"width": 360, "height": 740})
-    for name in PAGES:
+    for name in [*PAGES, open_statement(page, "select item where stock")]:
         answer = page.goto(SITE + name)
         assert answer.ok and len(answer.body()) < 300_000, name
         assert page.evaluate("document.documentElement.scrollWidth") <= 360, f"/{name} is wider than a phone"
-        picture(page, f"phone-{name}")
+        picture(page, f"phone-{name.partition('?')[0]}")
     shows(page, "sessions", "blocks 1")
     page.get_by_role("row").filter(has_text="blocks 1").get_by_role("button", name="Kill connection").press("Enter")
     waiter.result(timeout=40)
+    shows(page, "sessions", r"granted.*shop.itemid 7UPDATE shop.item.*<i>[\s\S]*DELETE FROM shop.item")
 
     end = {"connection": 1, "whole": "true"}
     assert page.request.post(SITE + "sessions", form=end, headers={"Origin": "https://elsewhere.example"}).status == 403
@@ -132,6 +172,10 @@ def work(page):
     log_in(page, "watcher", "w")
     assert page.request.post(SITE + "sessions", form=end).status == 403
     shows(page, "undo?database=shop&table=item", "SELECT command denied")
+    shows(page, open_statement(page, "select item where stock"), "The text needs the SELECT privilege")
+    expect(page.locator("main")).not_to_contain_text("stock = 7")
+    shows(page, "heat?show=writes", r"shop.counter\d+ % at one key")
+    shows(page, "sessions", r"DELETE FROM `shop` . `item` WHERE `id` = \?")
 
     cookies = page.context.cookies()
     page.request.post(SITE + "logout")

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
@@ -22,6 +22,9 @@ pub struct Task {
     is_demoted: AtomicBool,
     is_urgent: AtomicBool,
     pub(super) round_trip_clock: RoundTripClock,
+    /// The number and the total microseconds of the statement's waits for row locks.
+    lock_waits: AtomicU64,
+    lock_wait_us: AtomicU64,
     state: Mutex<State>,
     parked: Arc<Parked>,
 }
@@ -70,6 +73,8 @@ impl Task {
             is_demoted: AtomicBool::new(false),
             is_urgent: AtomicBool::new(false),
             round_trip_clock: RoundTripClock::default(),
+            lock_waits: AtomicU64::new(0),
+            lock_wait_us: AtomicU64::new(0),
             state: Mutex::new(State {
                 group: default_group(),
                 is_running: false,
@@ -105,6 +110,8 @@ impl Task {
     /// Starts a statement, which is neither long nor urgent.
     pub fn begin_statement(&self) {
         self.round_trip_clock.begin_statement();
+        self.lock_waits.store(0, Ordering::Relaxed);
+        self.lock_wait_us.store(0, Ordering::Relaxed);
         self.reset(&mut self.state.lock(), true);
     }
 
@@ -112,6 +119,18 @@ impl Task {
     #[must_use]
     pub fn round_trips(&self) -> u64 {
         self.round_trip_clock.count()
+    }
+
+    /// Adds to the statement's waits for row locks. `count` is 0 if an earlier wait has continued.
+    pub fn add_lock_waits(&self, count: u64, micros: u64) {
+        self.lock_waits.fetch_add(count, Ordering::Relaxed);
+        self.lock_wait_us.fetch_add(micros, Ordering::Relaxed);
+    }
+
+    /// Returns the number and the total microseconds of the latest statement's waits for row locks.
+    #[must_use]
+    pub fn lock_waits(&self) -> (u64, u64) {
+        (self.lock_waits.load(Ordering::Relaxed), self.lock_wait_us.load(Ordering::Relaxed))
     }
 
     /// Ends a statement. A statement that is too short to be worth a [`Task::begin_statement`] counts too.

@@ -62,8 +62,8 @@ pub use scanner::TxnScanner;
 pub use snapshot::Snapshot;
 pub use state::{RangeSlot, ScanFilter, TxnPhase, TxnProgress};
 pub use transaction::Transaction;
-pub use txn_core::LockWaitStats;
 pub(crate) use txn_core::TxnCore;
+pub use txn_core::{LockWaitStats, LongWait};
 pub use view::ReadView;
 
 /// Size at which a store ends a multi-pair response.

@@ -2,10 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
+use bytes::Bytes;
+use parking_lot::Mutex;
 use parking_lot::RwLock;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::release::Release;
+use tokio::sync::Notify;
 
 use crate::error::{Error, Result};
 use crate::sender::ClusterHandle;
@@ -108,4 +112,37 @@ pub struct LockWaitStats {
     pub time_us_max: AtomicU64,
     /// Number of waits in progress. A wait is known only once the store has reported it, after half a second.
     pub current: AtomicU64,
+    /// The reports that have not been taken yet.
+    long_waits: Mutex<Vec<LongWait>>,
+    has_long_waits: Notify,
+}
+
+/// A wait that is still in progress after half a second. It is reported again every half second.
+#[derive(Debug)]
+pub struct LongWait {
+    /// The start timestamp of the waiting transaction.
+    pub waiter: u64,
+    /// The start timestamp of a transaction that holds the lock.
+    pub holder: u64,
+    pub key: Bytes,
+    pub elapsed: Duration,
+}
+
+impl LockWaitStats {
+    /// Maximum number of reports that are kept until they are taken.
+    const LONG_WAITS_MAX: usize = 256;
+
+    pub(crate) fn report(&self, wait: LongWait) {
+        let mut waits = self.long_waits.lock();
+        if waits.len() < Self::LONG_WAITS_MAX {
+            waits.push(wait);
+        }
+        self.has_long_waits.notify_one();
+    }
+
+    /// Waits for reports of long waits, and takes them. The result may be empty.
+    pub async fn take_long_waits(&self) -> Vec<LongWait> {
+        self.has_long_waits.notified().await;
+        std::mem::take(&mut *self.long_waits.lock())
+    }
 }

@@ -113,6 +113,7 @@ pub struct Catalog {
     name_case: NameCase,
     current: RwLock<SchemaPin>,
     schema_users: Arc<SchemaUsers>,
+    waiting_changes: older_users::WaitingChanges,
     metadata_locks: Arc<LockManager>,
     membership: Membership,
     retained: RetainedDefinitions,
@@ -182,6 +183,7 @@ impl Catalog {
                 definition_limits: Mutex::default(),
                 variables_observer: OnceLock::new(),
                 schema_users: Arc::default(),
+                waiting_changes: older_users::WaitingChanges::default(),
                 next_job: AtomicU64::new(1),
                 active_changes: ActiveChanges::default(),
                 local_jobs: LocalJobs::default(),
@@ -447,7 +449,7 @@ impl Catalog {
             // A server that is unreachable for longer loses its lease and reloads before it is used again.
             let limit = Duration::from_millis(LEASE_MS);
             let users = OlderUsers::all(&[], version);
-            if let Err(error) = self.wait_for(users, limit, &ExecutionStage::default()).await {
+            if let Err(error) = self.wait_for(users, limit, &ExecutionStage::default(), None).await {
                 tracing::warn!(%error, "not all servers have loaded the catalog change yet");
             }
         }

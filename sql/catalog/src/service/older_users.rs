@@ -1,14 +1,19 @@
 //! The wait of a schema change for the statements and transactions that still use older definitions, on this
 //! server and on the others.
 
+use std::slice;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use rutile_base::stage::{ExecutionStage, StageGuard};
+use rutile_cluster::metadata_lock::ListedLock;
 use rutile_cluster::registry::ServerEntry;
 use rutile_cluster::schema_use::OlderUsers;
 use rutile_error::{Error, Result};
 use rutile_schema::model::TableId;
+use rutile_schema::model::lock::{LockMode, LockRequest};
 
 use super::Catalog;
 use crate::meta;
@@ -20,8 +25,53 @@ const WAIT_LOCAL_MS: u64 = 2;
 /// Interval between updates of the wait state shown in the process list.
 const WAIT_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A schema change that waits for the older users of a table.
+pub(super) struct WaitingChange {
+    connection: u64,
+    table: TableId,
+}
+
+/// The schema changes that are waiting. An entry ends when its wait drops it.
+pub(super) type WaitingChanges = Mutex<Vec<Weak<WaitingChange>>>;
+
 impl Catalog {
-    /// Waits until no server has one of `users`. Reports the blocker in `stage`.
+    /// Lists a connection's schema change as waiting for the first table whose `users` it `awaits`, until
+    /// `listed` is dropped or replaced.
+    fn list_as_waiting(
+        &self,
+        listed: &mut Option<Arc<WaitingChange>>,
+        connection: Option<u64>,
+        users: OlderUsers<'_>,
+        awaits: impl Fn(OlderUsers<'_>) -> bool,
+    ) {
+        let is_awaited = |table: &&TableId| awaits(OlderUsers { tables: slice::from_ref(*table), ..users });
+        let table = users.tables.iter().find(is_awaited).or(users.tables.first());
+        let (Some(connection), Some(&table)) = (connection, table) else { return };
+        if listed.as_ref().is_none_or(|change| change.table != table) {
+            let change = listed.insert(Arc::new(WaitingChange { connection, table }));
+            let mut changes = self.waiting_changes.lock();
+            changes.retain(|change| change.strong_count() > 0);
+            changes.push(Arc::downgrade(change));
+        }
+    }
+
+    /// Returns the metadata locks that this server's sessions hold or wait for. An online schema change that
+    /// waits is listed as MySQL's would be: with a pending exclusive lock.
+    pub fn list_metadata_locks(&self) -> Vec<ListedLock> {
+        let mut locks = self.metadata_locks.list();
+        let schema = self.snapshot();
+        for change in self.waiting_changes.lock().iter().filter_map(Weak::upgrade) {
+            if let Some((database, table)) = schema.owner_of(change.table) {
+                let request =
+                    LockRequest::table(self.name_case, &database.name, &table.name, LockMode::Exclusive);
+                locks.push(ListedLock { connection: change.connection, request, is_granted: false });
+            }
+        }
+        locks
+    }
+
+    /// Waits until no server has one of `users`. Reports the blocker in `stage`, and the wait as a pending
+    /// metadata lock of `connection`.
     ///
     /// # Errors
     ///
@@ -31,10 +81,11 @@ impl Catalog {
         users: OlderUsers<'_>,
         timeout: Duration,
         stage: &ExecutionStage,
+        connection: Option<u64>,
     ) -> Result<()> {
         // The last change may not have been announced to the other servers yet.
         self.metadata_locks.outdated().notify_one();
-        self.poll_users(users, timeout, stage).await
+        self.poll_users(users, timeout, stage, connection).await
     }
 
     fn poll_users<'a>(
@@ -42,11 +93,16 @@ impl Catalog {
         users: OlderUsers<'a>,
         timeout: Duration,
         stage: &'a ExecutionStage,
+        connection: Option<u64>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let waiting = async {
                 let mut reporter = WaitReporter::new(stage);
+                let mut listed = None;
                 while self.schema_users.has(users) {
+                    self.list_as_waiting(&mut listed, connection, users, |users| {
+                        self.schema_users.has(users)
+                    });
                     reporter.show(|| match self.schema_users.blocking_connections(users).as_slice() {
                         [] => "waiting for a statement that is being planned".to_owned(),
                         [connection] => format!("waiting for the transaction of connection {connection}"),
@@ -61,9 +117,11 @@ impl Catalog {
                 }
                 loop {
                     let servers = self.membership.live().await?;
-                    let mut other_servers =
-                        servers.iter().filter(|(id, _)| *id != self.membership.server_id());
-                    let holder = match other_servers.find_map(|(_, entry)| blocker(entry, users)) {
+                    let other_servers = servers.iter().filter(|(id, _)| *id != self.membership.server_id());
+                    let find_holder = |users: OlderUsers<'_>| {
+                        other_servers.clone().find_map(|(_, entry)| blocker(entry, users))
+                    };
+                    let holder = match find_holder(users) {
                         Some(holder) => holder,
                         // A session gives up its metadata locks only after it has stored its prepared branch,
                         // so the branches are read last.
@@ -72,6 +130,9 @@ impl Catalog {
                         }
                         None => return Ok(()),
                     };
+                    self.list_as_waiting(&mut listed, connection, users, |users| {
+                        find_holder(users).is_some()
+                    });
                     reporter.show(|| format!("waiting for {holder}"));
                     tokio::time::sleep(Duration::from_millis(WAIT_REMOTE_MS)).await;
                 }

@@ -487,10 +487,11 @@ impl Runner {
             reason.is_some_and(|reason| reason == StopReason::OwnershipLost || !is_irrevocable)
         };
         let users = OlderUsers { tables: &tables, version: work.since, only_writers };
+        let connection = Some(self.lock_owner.connection());
         tokio::select! {
             biased;
             () = self.progress.wait_until(stops) => Err(Error::QueryInterrupted),
-            waited = self.host.catalog.wait_for(users, timeout, stage) => waited,
+            waited = self.host.catalog.wait_for(users, timeout, stage, connection) => waited,
         }
     }
 

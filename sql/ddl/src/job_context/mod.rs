@@ -112,6 +112,7 @@ impl JobHost {
             definitions: OnceLock::new(),
             rules: OnceLock::new(),
             stopwords: OnceLock::new(),
+            date_params: Box::default(),
             variable_types: None,
             programs: None,
             memory_queue: None,

@@ -13,6 +13,7 @@ use rutile_executor::operator::explain;
 use rutile_expr::EvalContext;
 use rutile_parser::ast;
 use rutile_planner::binder::explain_format;
+use rutile_planner::plan::advice::IndexAdvice;
 use rutile_planner::plan::{ExplainPlan, Format, Plan, Schema};
 use rutile_types::Datum;
 use serde::{Deserialize, Serialize};
@@ -70,7 +71,19 @@ impl ExplainConnection {
         check_objects(&target, true, &access, instance)?;
         let target = Box::new(Plan::clone(&target));
         let schema = Schema::new(Vec::new());
-        let plan = ExplainPlan { analyze: false, format: self.format, text, target, schema };
+        if self.format == Format::Advice {
+            return Err(Error::not_supported("FORMAT=ADVICE with ANALYZE or FOR CONNECTION"));
+        }
+        let advice = IndexAdvice::default();
+        let plan = ExplainPlan {
+            analyze: false,
+            format: self.format,
+            text,
+            target,
+            planning_steps: 0,
+            advice,
+            schema,
+        };
         let memory = MemoryTracker::with_budget(&instance.memory, instance.config.query_quota_bytes());
         let eval = EvalContext { memory: Arc::new(memory), ..EvalContext::default() };
         let cell = |datum| match datum {

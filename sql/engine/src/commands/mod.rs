@@ -112,6 +112,7 @@ impl Caller<'_> {
             text: ctx.text.clone(),
             params: ctx.eval.params.clone(),
             attributes: Arc::clone(&ctx.eval.query_attributes),
+            date_params: ctx.date_params.to_vec(),
             variable_types: ctx.variable_types.clone(),
             is_assigned: ctx.eval.on_bad_value == OnBadValue::Fail,
             ..StatementRequest::default()

@@ -386,6 +386,7 @@ pub(super) async fn execute(
         cached: prepared.cached(&instance),
         set_vars: Arc::clone(&prepared.set_vars),
         marker_variables: using.to_vec(),
+        date_params: Vec::new(),
         variable_types: None,
         program_plan: None,
         ..request

@@ -20,9 +20,9 @@ use rutile_executor::context::{SessionInfo, StatementContext, StatementTxn, Tran
 use rutile_executor::system_tables::cluster::ListSessions;
 use rutile_expr::context::UserVars;
 use rutile_monitor::events::SessionStatus;
-use rutile_parser::ParseOptions;
 use rutile_parser::ast::RunawayAction;
 use rutile_parser::text::secrets::redact_start;
+use rutile_parser::{Digest, ParseOptions};
 use rutile_planner::plan::Plan;
 use rutile_types::format;
 use tokio::sync::OnceCell;
@@ -232,6 +232,13 @@ impl ConnectionHandle {
         self.activity.lock().redacted_statement()
     }
 
+    /// Returns the digest hash and text of the running statement.
+    pub(super) fn digest(&self) -> Option<([u8; 32], String)> {
+        let (text, options) = self.activity.lock().statement.clone()?;
+        let digest = Digest::new(&text[..text.len().min(INFO_BYTES_MAX)], options);
+        Some((digest.hash(), digest.text()))
+    }
+
     /// Marks the end of a statement. Returns its duration and its plan.
     pub fn end(&self, now: Instant) -> (Duration, Option<Arc<Plan>>) {
         let mut activity = self.activity.lock();
@@ -380,7 +387,19 @@ impl ConnectionHandle {
         let user_variables = variables
             .map(|(name, value)| (name, (!value.0.is_null()).then(|| format::to_bytes(&value.0, &value.1))))
             .collect();
-        Some(SessionInfo { process: self.process(), transaction, properties, user_variables })
+        let earlier_statements = match request.transactions {
+            Some(_) => self.status.lock().events.transaction_statements(),
+            None => Vec::new(),
+        };
+        let digest = if request.transactions.is_some() { self.digest() } else { None };
+        Some(SessionInfo {
+            process: self.process(),
+            transaction,
+            properties,
+            user_variables,
+            earlier_statements,
+            digest_text: digest.map(|(_, text)| text),
+        })
     }
 
     pub(crate) fn process(&self) -> ProcessInfo {

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use rutile_cluster::peers::PeerRequest;
 use rutile_executor::context::SessionInfo;
 use rutile_executor::system_tables::cluster::{
-    CountInstruments, IoCount, LastDeadlock, ListActivity, ListMetadataLocks, ListPrepared, ListProcesses,
-    ListSessionVariables, ListSessions, ListSlowQueries, ListStatementEvents, ListStatements, ListTableIo,
-    ListThreads, ListTransactionEvents, Truncate,
+    CountInstruments, IoCount, LastDeadlock, ListActivity, ListLockWaits, ListMetadataLocks, ListPrepared,
+    ListProcesses, ListSessionVariables, ListSessions, ListSlowQueries, ListStatementDetails,
+    ListStatementEvents, ListStatements, ListTableIo, ListThreads, ListTransactionEvents, Truncate,
 };
 
 use super::Instance;
@@ -28,7 +28,7 @@ impl Instance {
             processes
         });
         self.handle(|instance, request: ListSessions| instance.sessions(&request));
-        self.handle(|instance, ListMetadataLocks| instance.catalog.metadata_locks().list());
+        self.handle(|instance, ListMetadataLocks| instance.catalog.list_metadata_locks());
         self.handle(|instance, LastDeadlock| instance.last_deadlock.lock().clone());
         self.handle(|instance, ListThreads| {
             instance.connection_list().iter().map(|connection| connection.thread()).collect()
@@ -48,7 +48,9 @@ impl Instance {
         self.handle(|instance, ListTableIo| {
             instance.table_io().into_iter().map(|(target, io)| IoCount { target, io }).collect()
         });
-        self.handle(|instance, ListStatements| instance.statements.report());
+        self.handle(|instance, ListStatements| instance.statements.report(false));
+        self.handle(|instance, ListStatementDetails| instance.statements.report(true));
+        self.handle(|instance, ListLockWaits| instance.lock_waits.list());
         self.handle(|instance, ListSlowQueries| instance.slow_log.table());
         self.handle(|instance, table: Truncate| match table {
             Truncate::Statements => instance.statements.clear(),
@@ -78,7 +80,7 @@ impl Instance {
         all
     }
 
-    fn sessions(&self, request: &ListSessions) -> Vec<SessionInfo> {
+    pub(super) fn sessions(&self, request: &ListSessions) -> Vec<SessionInfo> {
         self.connection_list().iter().filter_map(|connection| connection.session(request)).collect()
     }
 }

@@ -90,9 +90,10 @@ impl ConnectionHandle {
         }
         let start = self.activity.lock().since;
         let process = self.process();
+        let digest = self.digest();
         let events = &self.status.lock().events;
         match process.info {
-            Some(text) => vec![events.running_statement(start, text, process.database)],
+            Some(text) => vec![events.running_statement(start, text, digest, process.database)],
             None => events.statements().next_back().into_iter().collect(),
         }
     }

@@ -18,6 +18,7 @@ pub mod input_window;
 mod inspection;
 pub mod kill;
 mod lock_holders;
+mod lock_waits;
 pub mod logins;
 mod memory_backstop;
 pub mod named_locks;
@@ -66,6 +67,7 @@ use rutile_executor::context::{MemoryQueue, ProcessInfo};
 use rutile_executor::system_tables::cluster::DeadlockReport;
 use rutile_monitor::audit::AuditLog;
 use rutile_monitor::events::SessionStatus;
+use rutile_monitor::lock_waits::LockWaitHistory;
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
 use rutile_planner::plan::Plan;
@@ -127,6 +129,8 @@ pub struct Instance {
     pub memory: Arc<MemoryBudget>,
     /// Description of the last deadlock whose victim ran on this server.
     pub last_deadlock: Mutex<Option<DeadlockReport>>,
+    /// The latest long lock waits and deadlocks of this server's sessions.
+    pub lock_waits: LockWaitHistory,
     last_gc_round: Mutex<GcRound>,
     retired: Mutex<RetiredStatus>,
     globals: Globals,
@@ -206,6 +210,7 @@ impl Instance {
             slow_log: Arc::default(),
             counters: Counters::default(),
             last_deadlock: Mutex::default(),
+            lock_waits: LockWaitHistory::default(),
             last_gc_round: Mutex::default(),
             retired: Mutex::default(),
             groups: Mutex::default(),

@@ -14,6 +14,7 @@ use rutile_planner::plan::Plan;
 use rutile_planner::plan::estimate::are_similar;
 use rutile_planner::plan::explain::{ExplainNode, describe};
 use rutile_types::Datum;
+use rutile_types::MysqlType;
 
 use super::SummaryCache;
 use super::dependencies::{BindingDependency, Conditions, Dependencies};
@@ -128,9 +129,19 @@ impl CachedPlan {
     }
 
     /// Checks everything but the values of the slots.
-    fn applies(&self, conditions: &Conditions<'_>, text: ShapedText<'_>, params: &[Datum]) -> bool {
+    fn applies(
+        &self,
+        conditions: &Conditions<'_>,
+        text: ShapedText<'_>,
+        params: &[Datum],
+        dates: &[usize],
+    ) -> bool {
+        let is_date = |position: &usize| {
+            self.plan.params[*position].tp == MysqlType::Date && !params[*position].is_null()
+        };
         self.pinned.iter().all(|(argument, pinned)| **pinned == *text.argument(*argument))
             && self.plan.accepts(params)
+            && (0..params.len()).filter(is_date).eq(dates.iter().copied())
             && self.dependencies.hold(&self.plan, conditions)
     }
 
@@ -144,7 +155,7 @@ impl CachedPlan {
         ctx: &mut StatementContext,
     ) -> Option<Arc<Plan>> {
         let text = ShapedText { shape, text: &ctx.text };
-        if !self.applies(&Conditions::new(settings, ctx), text, &ctx.eval.params) {
+        if !self.applies(&Conditions::new(settings, ctx), text, &ctx.eval.params, &ctx.date_params) {
             return None;
         }
         let params = ctx.eval.params.len();
@@ -184,7 +195,7 @@ impl CachedPlan {
         text: ShapedText<'_>,
         params: &[Datum],
     ) -> Option<(Arc<PointRead>, Vec<Datum>)> {
-        let read = self.point.as_ref().filter(|_| self.applies(conditions, text, params))?;
+        let read = self.point.as_ref().filter(|_| self.applies(conditions, text, params, &[]))?;
         Some((Arc::clone(read), self.substitution.plain_values(text, params)?))
     }
 

@@ -376,6 +376,7 @@ impl Frame {
             definitions: OnceLock::new(),
             rules: OnceLock::new(),
             stopwords: OnceLock::new(),
+            date_params: request.date_params.as_slice().into(),
             variable_types: request.variable_types.clone(),
             programs: None,
         }

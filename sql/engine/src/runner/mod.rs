@@ -87,6 +87,8 @@ pub struct StatementRequest {
     pub parse_options: Option<rutile_parser::ParseOptions>,
     /// Values of the `?` placeholders.
     pub params: Vec<Datum>,
+    /// The positions of the parameters that are DATEs rather than DATETIMEs.
+    pub date_params: Vec<usize>,
     /// Id of the prepared statement being executed, if any.
     pub prepared: Option<u32>,
     /// The statement's entry in the plan cache. With an entry, the text of an unprepared statement is not
@@ -599,9 +601,12 @@ impl Runner<'_> {
     /// the whole transaction.
     pub async fn abort(&mut self, ctx: &StatementContext, error: &Error) {
         if *error == Error::Deadlock
-            && let Some(report) = rutile_executor::system_tables::deadlock_report(ctx).await
+            && let Some((report, waits)) = rutile_executor::system_tables::deadlock_report(ctx).await
         {
             *self.frame.instance().last_deadlock.lock() = Some(report);
+            for wait in waits {
+                self.frame.instance().lock_waits.add(wait);
+            }
         }
         let savepoint = self.frame.statement.savepoint.take();
         if ctx.txn.is_explicit() {

@@ -11,6 +11,7 @@ mod event;
 mod monitoring;
 mod named_locks;
 pub mod outage;
+mod plan_samples;
 pub mod point_read;
 mod prepare;
 mod queueing;
@@ -74,7 +75,11 @@ pub struct Session {
     tracker: SessionTracker,
     /// The packet that ends a result set can carry session state changes (CLIENT_DEPRECATE_EOF).
     deprecate_eof: bool,
+    /// Whether the session runs a statement of the web console.
+    is_console: bool,
     running: Option<monitoring::RunningStatement>,
+    /// The parameters of the running statement, in case it turns out to be one of the slowest.
+    params: Vec<rutile_types::Datum>,
     /// The admission of the running statement or the open transaction.
     permit: Option<Permit>,
     /// The catalog version at which the session last compared its `system_time_zone` with the cluster's.
@@ -210,7 +215,9 @@ impl Session {
             exemption: outage::Exemption::default(),
             tracker: SessionTracker::default(),
             deprecate_eof: login.deprecate_eof,
+            is_console: false,
             running: None,
+            params: Vec::new(),
             permit: None,
             system_zone_version: 0,
         }

@@ -5,13 +5,14 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::{Session, StatementRequest};
+use super::{Session, StatementRequest, plan_samples};
 use crate::instance::now_micros;
 use crate::runner::StatementState;
 use crate::variables::SessionSettings;
 use rutile_monitor::events::{Characteristics, SessionStatus};
+use rutile_monitor::slow_executions::{self, SlowExecution};
 use rutile_monitor::statements::Summary;
 use rutile_monitor::status::{Counter, command_counter};
 use rutile_monitor::{Execution, slow_log};
@@ -19,7 +20,7 @@ use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
 use rutile_parser::text::secrets;
 use rutile_planner::plan::Plan;
-use rutile_planner::plan::explain::describe;
+use rutile_types::Datum;
 
 /// Information about the running statement that is needed to record it when it ends.
 pub(super) struct RunningStatement {
@@ -30,6 +31,8 @@ pub(super) struct RunningStatement {
     prepared: Option<u32>,
     /// The options with which the text was parsed. The session may have others by now.
     options: ParseOptions,
+    /// Whether the parameters were small enough to be kept in the session.
+    has_params: bool,
 }
 
 /// A statement that has finished, as the session's events describe it.
@@ -55,6 +58,8 @@ impl Session {
         options: ParseOptions,
     ) {
         let summary = match (request.prepared, &request.cached) {
+            // The statements of the console go to a summary that is not listed.
+            _ if self.is_console => Some(Arc::default()),
             (Some(id), _) => self.objects.prepared.peek(id).map(|prepared| Arc::clone(&prepared.summary)),
             // Otherwise the digest can depend on the arguments, so each cached plan has its own summary.
             (None, Some(cached)) if cached.shape.arguments.is_empty() => {
@@ -72,12 +77,39 @@ impl Session {
                 | Statement::DropIndex(_)
         );
         self.frame.statement = StatementState::new(request.text.clone(), summary);
-        let prepared = match statement {
-            Statement::Execute { name, .. } => self.objects.prepared.id_of(name, "EXECUTE").ok(),
-            _ => request.prepared,
-        };
-        self.running =
-            Some(RunningStatement { is_admin, command: command_counter(statement), prepared, options });
+        let has_params =
+            request.params.iter().map(param_bytes).sum::<usize>() < slow_executions::TEXT_BYTES_MAX;
+        if has_params {
+            self.params.extend_from_slice(&request.params);
+        }
+        let command = command_counter(statement);
+        let mut running =
+            RunningStatement { is_admin, command, prepared: request.prepared, options, has_params };
+        if let Statement::Execute { name, using } = statement {
+            self.record_as_prepared(name, using, &mut running);
+        }
+        self.running = Some(running);
+    }
+
+    /// Lets `EXECUTE name USING …` be recorded with the text, summary and parameters of its prepared
+    /// statement, as in the binary protocol.
+    fn record_as_prepared(&mut self, name: &str, using: &[String], running: &mut RunningStatement) {
+        let Ok(id) = self.objects.prepared.id_of(name, "EXECUTE") else { return };
+        let Some(prepared) = self.objects.prepared.peek(id) else { return };
+        self.frame.statement =
+            StatementState::new(prepared.text.clone(), Some(Arc::clone(&prepared.summary)));
+        running.prepared = Some(id);
+        running.options = prepared.parse_options;
+        let mut bytes = 0;
+        for variable in using {
+            let value = self.frame.user_vars.get(variable).map(|(value, _)| value).unwrap_or_default();
+            bytes += param_bytes(&value);
+            if bytes >= slow_executions::TEXT_BYTES_MAX {
+                break;
+            }
+            self.params.push(value);
+        }
+        running.has_params = self.params.len() == prepared.params;
     }
 
     /// Ends the statement and records it. `execution` holds the values known only from its result.
@@ -91,7 +123,10 @@ impl Session {
             self.connection.status.lock().events.add_error(execution.error);
         }
         if let Some(running) = self.running.take() {
+            let (lock_waits, lock_wait_us) = self.connection.cpu.lock_waits();
             let mut execution = Execution {
+                lock_waits,
+                lock_wait_us,
                 elapsed,
                 rows_examined: self.connection.stage.take_examined(),
                 round_trips: self.connection.cpu.round_trips(),
@@ -104,6 +139,8 @@ impl Session {
                 self.caller().runner().spawn_plan_verification(verification, &execution);
             }
         }
+        self.params.clear();
+        self.connection.stage.clear_operator_rows();
         statement.restore_variables(&self.frame.state);
     }
 
@@ -141,10 +178,27 @@ impl Session {
             let mut activity = self.connection.activity.lock();
             activity.properties.rows_modified = changes.map(|change| change.modified).sum();
         }
-        if summary.add(execution, now, &statement.text, running.options)
-            && let Some(plan) = plan
-        {
-            summary.add_plan(plan_outline(plan), execution.elapsed);
+        let wanted = summary.add(execution, now, &statement.text, running.options);
+        if let Some(plan) = plan.filter(|_| wanted.plan) {
+            let measurements = plan_samples::measurements(plan, &self.connection.stage, execution);
+            summary.add_plan(&plan_samples::outline(plan), measurements, || plan_samples::reads(plan));
+        }
+        if wanted.slow_execution {
+            let operators =
+                plan.map(|plan| plan_samples::operator_rows(plan, &self.connection.stage, execution));
+            let params = running.has_params.then_some(&self.params[..]);
+            let slow = SlowExecution::new(
+                *execution,
+                &statement.text,
+                params,
+                running.options,
+                operators.unwrap_or_default(),
+            );
+            self.instance.statements.add_slow_execution(&summary, slow);
+        }
+        if execution.lock_waits > 0 {
+            let waited = Duration::from_micros(execution.lock_wait_us);
+            self.instance.lock_waits.end_statement(self.connection.id, waited, execution.error);
         }
         self.log_if_slow(&settings, execution, &statement.text, running.options, running.is_admin);
     }
@@ -251,21 +305,13 @@ impl Session {
     }
 }
 
+/// Returns the approximate size of a parameter.
+fn param_bytes(value: &Datum) -> usize {
+    size_of::<Datum>() + value.as_bytes().map_or(0, <[u8]>::len)
+}
+
 /// Returns the digest text of a statement. Text that does not parse becomes `?`, because any part of it may
 /// be a value.
 fn without_values(text: &[u8], options: ParseOptions) -> String {
     rutile_parser::digest(text, options).map_or_else(|_| "?".to_owned(), |(_, text)| text)
-}
-
-/// Returns the plan's operators, tables and indexes, which do not depend on parameter values.
-fn plan_outline(plan: &Plan) -> String {
-    let mut text = String::new();
-    let mut lines: Vec<_> =
-        describe(plan, &|_| None, &|_| None).into_iter().rev().map(|line| (0, line)).collect();
-    while let Some((depth, line)) = lines.pop() {
-        let suffix = if line.task == "root" { "" } else { " (in the stores)" };
-        text.extend([&"  ".repeat(depth), format!("{} {}", line.name, line.object).trim_end(), suffix, "\n"]);
-        lines.extend(line.inputs.into_iter().rev().map(|input| (depth + 1, input)));
-    }
-    text
 }

@@ -107,6 +107,8 @@ pub struct StatementContext {
     pub stopwords: OnceLock<rutile_expr::fulltext::Stopwords>,
     /// In a stored program, the declared types of the variables that the parameters stand for.
     pub variable_types: Option<Arc<[FieldType]>>,
+    /// The positions of the parameters that the client has sent as DATEs.
+    pub date_params: Box<[usize]>,
     /// Runs the statement's stored functions and triggers, if it has any.
     pub programs: Option<Arc<dyn Programs>>,
 }
@@ -203,7 +205,9 @@ impl StatementContext {
 
     /// Returns the types of the parameters.
     pub fn param_types(&self) -> Vec<FieldType> {
-        self.variable_types.as_ref().map_or_else(|| param_types(&self.eval), |types| types.to_vec())
+        self.variable_types
+            .as_ref()
+            .map_or_else(|| param_types(&self.eval, &self.date_params), |types| types.to_vec())
     }
 
     /// Returns the values of the parameters, so that a cached plan can append the values of its slots.
@@ -245,8 +249,8 @@ impl StatisticsSource for StatementContext {
 
 /// Returns the parameter types of one execution. They depend on the values that the client binds, not on
 /// where the parameters are used.
-fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
-    let ty = |value: &Datum| match value {
+fn param_types(eval: &rutile_expr::EvalContext, dates: &[usize]) -> Vec<FieldType> {
+    let ty = |(position, value): (usize, &Datum)| match value {
         Datum::Null => FieldType::null(),
         Datum::Int(_) => FieldType::bigint(),
         Datum::UInt(_) => FieldType::bigint_unsigned(),
@@ -254,10 +258,11 @@ fn param_types(eval: &rutile_expr::EvalContext) -> Vec<FieldType> {
         Datum::Decimal(value) => FieldType::decimal(value.precision(), value.scale()),
         Datum::String(_) => FieldType::varchar(LENGTH_UNSPECIFIED, eval.connection_collation),
         Datum::Bytes(_) => FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary),
+        Datum::Time(_) if dates.binary_search(&position).is_ok() => FieldType::date(),
         Datum::Time(_) => FieldType::new(MysqlType::DateTime).with_decimals(6),
         Datum::Duration(_) => FieldType::time(6),
     };
-    eval.params.iter().map(ty).collect()
+    eval.params.iter().enumerate().map(ty).collect()
 }
 
 /// Session variables that affect execution.

@@ -1,5 +1,6 @@
 //! Snapshots of a server's sessions, for the tables of `performance_schema`.
 
+use rutile_monitor::lock_waits::{Party, StatementText};
 use serde::{Deserialize, Serialize};
 
 use super::{IsolationLevel, ProcessInfo};
@@ -15,6 +16,41 @@ pub struct SessionInfo {
     pub properties: TransactionProperties,
     /// The names and formatted values of the user variables, if they were requested.
     pub user_variables: Vec<(String, Option<Vec<u8>>)>,
+    /// The latest finished statements of the transaction, oldest first, if that was asked for by its id.
+    #[serde(default)]
+    pub earlier_statements: Vec<StatementText>,
+    /// The digest text of the running statement, if the transaction was asked for by its id.
+    #[serde(default)]
+    pub digest_text: Option<String>,
+}
+
+impl SessionInfo {
+    /// Number of statements by which the holder of a lock is described.
+    const HOLDER_STATEMENTS_MAX: usize = 5;
+
+    pub fn transaction_id(&self) -> Option<u64> {
+        self.transaction.as_ref().map(|transaction| transaction.id)
+    }
+
+    /// Describes the session as one that waits for a lock.
+    pub fn as_waiter(&self) -> Party {
+        let process = &self.process;
+        let digest_text = self.digest_text.as_deref();
+        Party {
+            transaction: self.transaction_id().unwrap_or_default(),
+            session: Some((process.id, format!("{}@{}", process.user, process.host))),
+            statements: process.info.iter().map(|text| StatementText::new(text, digest_text)).collect(),
+        }
+    }
+
+    /// Describes the session as one that holds a lock.
+    pub fn as_holder(&self) -> Party {
+        let waiter = self.as_waiter();
+        let mut statements: Vec<StatementText> =
+            self.earlier_statements.iter().chain(&waiter.statements).cloned().collect();
+        statements.drain(..statements.len().saturating_sub(Self::HOLDER_STATEMENTS_MAX));
+        Party { statements, ..waiter }
+    }
 }
 
 /// A connection and the metadata that its client has sent.

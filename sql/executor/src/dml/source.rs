@@ -47,8 +47,8 @@ pub struct RowSource<'p> {
 }
 
 enum Input<'p> {
-    /// A point get, until it has run.
-    Point(Option<(&'p PointGet, &'p ExecContext)>),
+    /// A point get with the id of its plan node, until it has run.
+    Point(Option<(&'p PointGet, usize, &'p ExecContext)>),
     Chunks(Box<RowChunks>),
     Pages(Box<TentativePages>),
 }
@@ -66,7 +66,7 @@ impl<'p> RowSource<'p> {
             && point_get::is_direct(get, ctx)
         {
             return Ok(RowSource {
-                input: Input::Point(Some((get, ctx))),
+                input: Input::Point(Some((get, reader.id, ctx))),
                 lock_wait_ms,
                 unread_columns: &[],
                 stored_rows: Vec::new(),
@@ -107,14 +107,26 @@ impl<'p> RowSource<'p> {
         self.stored_rows.clear();
         match &mut self.input {
             Input::Point(point) => {
-                let Some((get, ctx)) = point.take() else { return Ok(Vec::new()) };
-                let Some(stored) = point_get::fetch(get, ctx, false).await? else { return Ok(Vec::new()) };
+                let Some((get, node, ctx)) = point.take() else { return Ok(Vec::new()) };
+                let Some(stored) = point_get::fetch(get, ctx, false).await? else {
+                    count_rows(node, 0, ctx);
+                    return Ok(Vec::new());
+                };
                 let row = point_get::output(get, &stored, self.unread_columns, &ctx.eval)?;
                 self.stored_rows.push(stored.value);
+                count_rows(node, usize::from(row.is_some()), ctx);
                 Ok(row.into_iter().collect())
             }
             Input::Chunks(chunks) => boxed(|| chunks.next()).await,
-            Input::Pages(pages) => boxed(|| pages.next(self.unread_columns, &mut self.stored_rows)).await,
+            Input::Pages(pages) => {
+                let rows = boxed(|| pages.next(self.unread_columns, &mut self.stored_rows)).await?;
+                pages.page_rows = rows.len();
+                if rows.is_empty() {
+                    // A scan that finds nothing has a count too.
+                    count_rows(pages.node, 0, &pages.ctx);
+                }
+                Ok(rows)
+            }
         }
     }
 
@@ -135,7 +147,13 @@ impl<'p> RowSource<'p> {
     pub async fn finish_chunk(&mut self, result: Result<()>) -> Result<bool> {
         match &mut self.input {
             Input::Point(_) | Input::Chunks(_) => result.map(|()| true),
-            Input::Pages(pages) => boxed(|| pages.finish_page(result)).await,
+            Input::Pages(pages) => {
+                let is_kept = boxed(|| pages.finish_page(result)).await;
+                if !matches!(is_kept, Ok(false)) {
+                    count_rows(pages.node, pages.page_rows, &pages.ctx);
+                }
+                is_kept
+            }
         }
     }
 
@@ -147,6 +165,11 @@ impl<'p> RowSource<'p> {
             Input::Pages(_) => false,
         }
     }
+}
+
+/// Counts rows of a plan node that runs without its operator, for the record of slow executions.
+fn count_rows(node: usize, rows: usize, ctx: &ExecContext) {
+    ctx.statement.eval.session.stage.add_operator_rows(node, rows as u64);
 }
 
 /// Reads the rows of a plan in chunks.
@@ -208,6 +231,10 @@ fn to_rows(batch: &RecordBatch, schema: &SchemaRef) -> Vec<Row> {
 /// Reads the pages of a single table's locking scan, each of which may be released after its first row.
 struct TentativePages {
     reader: LockingReader,
+    /// The id of the scan's plan node.
+    node: usize,
+    /// Number of rows in the current page. They are counted when it ends, unless they will be read again.
+    page_rows: usize,
     /// The projections above the scan, lowest first.
     projections: Vec<(Vec<Expr>, arrow::datatypes::SchemaRef)>,
     schema: SchemaRef,
@@ -261,6 +288,8 @@ impl TentativePages {
         reader.limit_to(rows);
         Ok(Some(TentativePages {
             reader,
+            node: scan.id,
+            page_rows: 0,
             projections,
             schema: Arc::clone(&plan.schema),
             ctx: ctx.clone(),

@@ -12,6 +12,7 @@ use futures::StreamExt;
 use rutile_base::cpu;
 
 use super::{ExecContext, RowStream};
+use crate::context::StatementContext;
 use rutile_error::Error;
 
 /// Time that a statement may compute before it yields.
@@ -52,9 +53,36 @@ impl TimeSlice {
     }
 }
 
+/// Counts the rows of a plan node, for the record of slow executions.
+struct RowCounter {
+    statement: Arc<StatementContext>,
+    /// The id of the node, or 0 once its rows have been reported.
+    node: usize,
+    rows: u64,
+}
+
+impl RowCounter {
+    fn report(&mut self) {
+        if self.node != 0 {
+            self.statement.eval.session.stage.add_operator_rows(std::mem::take(&mut self.node), self.rows);
+        }
+    }
+}
+
+impl Drop for RowCounter {
+    fn drop(&mut self) {
+        self.report();
+    }
+}
+
 /// Wraps a stream so that it can yield and be cancelled between any two batches.
-pub(crate) fn with_yielding(mut rows: RowStream, ctx: &ExecContext) -> RowStream {
-    let statement = Arc::clone(&ctx.statement);
+pub(crate) fn with_yielding(rows: RowStream, ctx: &ExecContext) -> RowStream {
+    with_counting(rows, 0, ctx)
+}
+
+/// Like [`with_yielding`], and counts the rows as those of the plan node with this id.
+pub(crate) fn with_counting(mut rows: RowStream, node: usize, ctx: &ExecContext) -> RowStream {
+    let mut counter = RowCounter { statement: Arc::clone(&ctx.statement), node, rows: 0 };
     let job_slice = ctx.job_slice.clone();
     // An operator may drop its context with its input, but needs the memory slot until it has produced its
     // output.
@@ -73,8 +101,13 @@ pub(crate) fn with_yielding(mut rows: RowStream, ctx: &ExecContext) -> RowStream
         }
         // Check before polling: a statement that was interrupted in its last batch ends normally (`SELECT
         // SLEEP(9)` returns 1).
-        let stopped = statement.check_cancelled();
+        let stopped = counter.statement.check_cancelled();
         let next = rows.poll_next_unpin(cx);
+        match &next {
+            Poll::Ready(Some(Ok(batch))) => counter.rows += batch.num_rows() as u64,
+            Poll::Ready(_) => counter.report(),
+            Poll::Pending => {}
+        }
         is_between_batches = next.is_ready();
         match stopped {
             Err(error) if !matches!(next, Poll::Ready(None)) => Poll::Ready(Some(Err(error))),

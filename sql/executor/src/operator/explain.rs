@@ -11,7 +11,7 @@ use rutile_error::Result;
 use rutile_expr::EvalContext;
 use rutile_planner::plan::explain::RuntimeStats;
 use rutile_planner::plan::physical::TableAccess;
-use rutile_planner::plan::{ExplainPlan, PhysicalPlan, Plan, PlanBody};
+use rutile_planner::plan::{ExplainPlan, PhysicalPlan, PlanBody};
 use rutile_types::{Datum, array};
 
 use super::scan::partitions;
@@ -19,12 +19,10 @@ use super::{ExecContext, RowStream, prepare};
 use crate::context::{Output, ResultRows};
 use crate::operator;
 
-/// The runtime statistics of one execution, keyed by plan node address.
+/// The runtime statistics of one execution, by plan node id.
 #[derive(Debug, Default)]
 pub struct Profile {
     nodes: Mutex<HashMap<usize, NodeStats>>,
-    /// Maps the nodes that were cloned for execution to their originals.
-    copies: Mutex<HashMap<usize, usize>>,
 }
 
 /// The row count, batch count and time of one node. The time includes that of its inputs.
@@ -39,8 +37,8 @@ pub struct NodeStats {
     pub time: Duration,
     /// Number of parts of the node's work that ran as parallel jobs.
     pub jobs: usize,
-    /// The round trips of the whole statement, if this is the root node.
-    pub round_trips: Option<u64>,
+    /// The round trips and the planning steps of the whole statement, if this is the root node.
+    pub statement: Option<(u64, u64)>,
     /// Coprocessor statistics, if the node's input ran in the stores.
     pub stores: Option<CoprocessorStats>,
     /// The method to which the node has switched because its estimate was wrong.
@@ -69,48 +67,7 @@ pub struct CoprocessorStats {
     pub store_time_ns: u64,
 }
 
-/// The node addresses of a subplan, to which the statistics of its clones are attributed.
-#[derive(Debug, Clone)]
-pub(crate) struct OriginalNodes(Vec<usize>);
-
-impl OriginalNodes {
-    pub(crate) fn from_plan(plan: &PhysicalPlan) -> Self {
-        let mut nodes = Vec::new();
-        preorder(plan, &mut |plan| nodes.push(std::ptr::from_ref(plan) as usize));
-        OriginalNodes(nodes)
-    }
-
-    /// Returns only the root node of `plan`.
-    pub(crate) fn root(plan: &PhysicalPlan) -> Self {
-        OriginalNodes(vec![std::ptr::from_ref(plan) as usize])
-    }
-}
-
-fn preorder(plan: &PhysicalPlan, visit: &mut dyn FnMut(&PhysicalPlan)) {
-    visit(plan);
-    for input in plan.inputs() {
-        preorder(input, visit);
-    }
-}
-
 impl Profile {
-    /// Attributes the future statistics of `copy` to the nodes it was cloned from.
-    pub(crate) fn add_copy(&self, originals: &OriginalNodes, copy: &PhysicalPlan) {
-        let mut copies = self.copies.lock();
-        let mut nodes = originals.0.iter();
-        preorder(copy, &mut |plan| {
-            let Some(node) = nodes.next() else { return };
-            let node = copies.get(node).copied().unwrap_or(*node);
-            copies.insert(std::ptr::from_ref(plan) as usize, node);
-        });
-    }
-
-    /// Returns the key under which a node's statistics are recorded.
-    pub(crate) fn key(&self, plan: &PhysicalPlan) -> usize {
-        let address = std::ptr::from_ref(plan) as usize;
-        self.copies.lock().get(&address).copied().unwrap_or(address)
-    }
-
     /// Counts a parallel job of a node.
     pub(crate) fn add_job(&self, node: usize) {
         self.nodes.lock().entry(node).or_default().jobs += 1;
@@ -130,10 +87,12 @@ impl Profile {
 impl NodeStats {
     fn text(&self) -> String {
         let jobs = if self.jobs == 0 { String::new() } else { format!(", parallel jobs:{}", self.jobs) };
-        let trips = self.round_trips.map(|count| format!(", round trips:{count}")).unwrap_or_default();
+        let totals =
+            self.statement.map(|(trips, steps)| format!(", round trips:{trips}, planning steps:{steps}"));
+        let totals = totals.unwrap_or_default();
         let switch =
             self.switched_to.as_ref().map(|method| format!(", switched to:{method}")).unwrap_or_default();
-        let summary = format!("time:{:?}, loops:{}{jobs}{trips}{switch}", self.time, self.batches);
+        let summary = format!("time:{:?}, loops:{}{jobs}{totals}{switch}", self.time, self.batches);
         let Some(copr) = self.stores else { return summary };
         format!(
             "{summary}, regions:{}, requests:{}, retries:{}, cache hits:{}, scanned keys:{}, cached keys:{}, from files:{}, skipped:{}, returned rows:{}, bytes:{}, store time:{:?}",
@@ -154,7 +113,7 @@ impl NodeStats {
 
 /// Wraps a node's stream to record its runtime statistics.
 pub(crate) fn instrumented(stream: RowStream, plan: &PhysicalPlan, profile: Arc<Profile>) -> RowStream {
-    let node = profile.key(plan);
+    let node = plan.id;
     profile.nodes.lock().entry(node).or_default().loops += 1;
     let state = (stream, profile, true);
     futures::stream::unfold(state, move |(mut stream, profile, is_first)| async move {
@@ -182,11 +141,11 @@ pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Outpu
     let mut profile = None;
     let eval = Arc::clone(&ctx.eval);
     if explain.analyze {
-        profile = Some(analyze(&explain.target, ctx).await?);
+        profile = Some(analyze(explain, ctx).await?);
     }
     let runtime_stats = |plan: &PhysicalPlan| {
         let profile = profile.as_ref()?;
-        let stats = profile.nodes.lock().get(&profile.key(plan)).cloned().unwrap_or_default();
+        let stats = profile.nodes.lock().get(&plan.id).cloned().unwrap_or_default();
         Some(RuntimeStats {
             rows: stats.rows,
             loops: stats.loops,
@@ -228,7 +187,8 @@ pub fn rows(
 }
 
 /// Runs a query, discarding its rows, and returns its runtime statistics.
-async fn analyze(plan: &Plan, ctx: ExecContext) -> Result<Arc<Profile>> {
+async fn analyze(explain: &ExplainPlan, ctx: ExecContext) -> Result<Arc<Profile>> {
+    let plan = &explain.target;
     let profile = Arc::new(Profile::default());
     let ctx = ExecContext { profile: Some(Arc::clone(&profile)), ..ctx };
     let ctx = prepare(plan, ctx).await?;
@@ -239,7 +199,7 @@ async fn analyze(plan: &Plan, ctx: ExecContext) -> Result<Arc<Profile>> {
     while let Some(batch) = rows.next().await {
         batch?;
     }
-    let root = profile.key(query);
-    profile.nodes.lock().entry(root).or_default().round_trips = cpu::current().map(|task| task.round_trips());
+    let round_trips = cpu::current().map_or(0, |task| task.round_trips());
+    profile.nodes.lock().entry(query.id).or_default().statement = Some((round_trips, explain.planning_steps));
     Ok(profile)
 }

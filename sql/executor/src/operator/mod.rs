@@ -46,7 +46,7 @@ use crate::context::{IsolationLevel, MemorySlot, StatementContext};
 /// Fails if a node's constants, limits or key ranges cannot be evaluated, or its operator cannot be built.
 pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let stream = match &ctx.profile {
-        Some(profile) => open_node(plan, &ExecContext { profiled_node: profile.key(plan), ..ctx.clone() })?,
+        Some(_) => open_node(plan, &ExecContext { profiled_node: plan.id, ..ctx.clone() })?,
         None => open_node(plan, ctx)?,
     };
     // An operator that does no work of its own shares the yield point of its input.
@@ -54,7 +54,7 @@ pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         PhysicalNode::Project { exprs, .. } => exprs.iter().all(|expr| column_id(expr).is_some()),
         node => matches!(node, PhysicalNode::Limit { .. }),
     };
-    let stream = if is_trivial { stream } else { cooperative::with_yielding(stream, ctx) };
+    let stream = if is_trivial { stream } else { cooperative::with_counting(stream, plan.id, ctx) };
     Ok(match &ctx.profile {
         Some(profile) => explain::instrumented(stream, plan, Arc::clone(profile)),
         None => stream,
@@ -187,7 +187,7 @@ pub struct ExecContext {
     job_slice: Option<Arc<cooperative::TimeSlice>>,
     /// Runtime statistics, collected for EXPLAIN ANALYZE.
     pub(crate) profile: Option<Arc<explain::Profile>>,
-    /// The key in `profile` of the node that is being opened.
+    /// For `profile`, the id of the node that is being opened.
     profiled_node: usize,
     /// Whether operators must not start parallel jobs, whatever the statement allows.
     is_serial: bool,

@@ -10,10 +10,11 @@ use rutile_auth::Privileges;
 use rutile_base::stage::{IoTarget, TableIo};
 use rutile_catalog::Catalog;
 use rutile_cluster::metadata_lock::ListedLock;
-use rutile_cluster::peers::{PeerError, PeerRequest};
+use rutile_cluster::peers::{PeerError, PeerRequest, Peers};
 use rutile_error::Error;
 use rutile_monitor::activity::{Activity, Actor};
 use rutile_monitor::events::{PreparedUse, StatementEvent, TransactionEvent};
+use rutile_monitor::lock_waits::PastWait;
 use rutile_monitor::slow_log::SlowLogEntry;
 use rutile_monitor::statements::SummaryReport;
 
@@ -23,6 +24,8 @@ use serde::{Deserialize, Serialize};
 
 /// Time for which a statement waits for the other servers.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which the sessions of a lock wait are waited for. The victim of a deadlock keeps its locks meanwhile.
+const LOCK_PARTIES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Lists the connections.
 #[derive(Clone, Serialize, Deserialize)]
@@ -171,6 +174,24 @@ impl PeerRequest for ListStatements {
     type Response = Vec<SummaryReport>;
 }
 
+/// Lists the statement summaries with their plans and slowest executions.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListStatementDetails;
+
+impl PeerRequest for ListStatementDetails {
+    const METHOD: &'static str = "list_statement_details";
+    type Response = Vec<SummaryReport>;
+}
+
+/// Lists the latest long lock waits and deadlocks.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListLockWaits;
+
+impl PeerRequest for ListLockWaits {
+    const METHOD: &'static str = "list_lock_waits";
+    type Response = Vec<PastWait>;
+}
+
 /// Lists the rows of `mysql.slow_log`.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ListSlowQueries;
@@ -196,7 +217,7 @@ impl PeerRequest for Truncate {
 ///
 /// # Errors
 ///
-/// Fails as [`Peers::call`](rutile_cluster::peers::Peers::call) does. Without a current catalog, the
+/// Fails as [`Peers::call`] does. Without a current catalog, the
 /// account's privileges may have been revoked, so a request to another server fails too.
 pub async fn call<R: PeerRequest>(
     catalog: &Catalog,
@@ -258,6 +279,20 @@ pub async fn processes(ctx: &StatementContext) -> Vec<ProcessInfo> {
     let mut processes = list_all(ListProcesses { user }, ctx).await;
     processes.sort_by_key(|process| process.id);
     processes
+}
+
+/// Returns the sessions of some transactions. It asks the other servers only if this server does not have all
+/// of the sessions.
+pub async fn sessions_of(transactions: Vec<u64>, peers: &Peers) -> Vec<SessionInfo> {
+    let count = transactions.len();
+    let request = ListSessions { transactions: Some(transactions), ..ListSessions::default() };
+    let mut sessions =
+        peers.call(peers.id(), request.clone(), LOCK_PARTIES_TIMEOUT).await.unwrap_or_default();
+    if sessions.len() < count {
+        let answers = peers.call_others(request, LOCK_PARTIES_TIMEOUT).await;
+        sessions.extend(answers.into_iter().flat_map(|(_, answer)| answer.unwrap_or_default()));
+    }
+    sessions
 }
 
 /// Returns the sessions ordered by id, regardless of the account's privileges.

@@ -6,8 +6,10 @@
 mod accounts;
 pub mod cluster;
 mod databases;
+pub mod diagnosis;
 mod encryption;
 pub mod help;
+mod index_advice;
 mod monitoring;
 mod partitions;
 mod processes;
@@ -82,6 +84,7 @@ fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, R
             "RUTILE_DATABASE_HOMES" => databases::homes(request),
             "RUTILE_TTL_STATUS" => ttl::status(ctx).await?,
             "RUTILE_ENCRYPTION_STATUS" => encryption::status(ctx).await?,
+            name if diagnosis::TABLES.contains(&name) => Box::pin(diagnosis::rows(name, request)).await?,
             "ST_UNITS_OF_MEASURE" => spatial::units(),
             "RESOURCE_GROUPS" => resource_groups::rows(ctx),
             "KEYWORDS" => server::keywords(),

@@ -121,6 +121,7 @@ impl SystemScan {
             system: filter.system,
             databases: &self.databases,
             io_counts: &self.io_counts,
+            digests: filter.digests(),
             tables: tables.into_iter().map(|(database, table)| (&**database, &**table)).collect(),
             offsets: filter.offsets,
         })
@@ -169,6 +170,8 @@ pub struct TableRequest<'a> {
     pub databases: &'a [Arc<DatabaseInfo>],
     /// The I/O counts of all servers, which a scan fetches once.
     pub io_counts: &'a OnceCell<IoCounts>,
+    /// The digests of the statements to produce rows for, or `None` for all.
+    digests: Option<Vec<String>>,
     tables: Vec<(&'a DatabaseInfo, &'a TableInfo)>,
     offsets: &'a [usize],
 }
@@ -177,6 +180,14 @@ impl<'a> TableRequest<'a> {
     /// Returns the tables to produce rows for, with their databases.
     pub fn tables(&self) -> impl Iterator<Item = (&'a DatabaseInfo, &'a TableInfo)> {
         self.tables.iter().copied()
+    }
+
+    /// Returns whether the query may need the rows of the statements with a digest.
+    pub fn wants_digest(&self, digest: Option<&[u8; 32]>) -> bool {
+        let Some(wanted) = &self.digests else { return true };
+        digest
+            .map(hex::encode)
+            .is_some_and(|digest| wanted.iter().any(|other| other.eq_ignore_ascii_case(&digest)))
     }
 
     /// Returns whether the query reads a column.

@@ -93,6 +93,8 @@ enum NameKind {
     TableId,
     /// An ID that has the table's ID above its low [`INDEX_ID_BITS`].
     IndexId,
+    /// The digest of a statement in hexadecimal.
+    Digest,
 }
 
 fn name_kind(system: &TableInfo, column: &ColumnInfo) -> Option<NameKind> {
@@ -127,6 +129,7 @@ fn name_kind(system: &TableInfo, column: &ColumnInfo) -> Option<NameKind> {
             | "Db_name",
         ) => Some(NameKind::Database),
         (_, "TABLE_NAME" | "EVENT_OBJECT_TABLE" | "OBJECT_NAME" | "Table_name") => Some(NameKind::Table),
+        (_, "DIGEST") => Some(NameKind::Digest),
         _ => None,
     }
 }
@@ -144,6 +147,11 @@ pub(super) struct NameFilter<'a> {
 impl NameFilter<'_> {
     fn kind_at(&self, position: usize) -> Option<NameKind> {
         name_kind(self.system, &self.system.columns[self.offsets[position]])
+    }
+
+    /// Returns the statement digests of which a condition requires one, in any letter case.
+    pub(super) fn digests(&self) -> Option<Vec<String>> {
+        self.fixed_names(NameKind::Digest)
     }
 
     /// Returns the databases that may have rows, in the order of the schema.

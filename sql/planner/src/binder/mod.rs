@@ -39,6 +39,7 @@ mod view;
 use std::rc::Rc;
 
 use rutile_base::checkpoint::checkpoint;
+use rutile_base::checkpoint::total_steps;
 use rutile_error::{Error, Result};
 use rutile_expr::Expr;
 use rutile_parser::ast;
@@ -71,6 +72,7 @@ use self::variable_scales::VariableScales;
 use self::variables::UserVariables;
 use self::view::ViewStack;
 use crate::optimizer;
+use crate::plan::advice::IndexAdvice;
 use crate::plan::exprs::column_expr;
 use crate::plan::logical::{BoundStatement, LimitClause, LogicalPlan, LogicalStatement};
 use crate::plan::schema::{ColumnId, OutputColumn, Schema};
@@ -94,6 +96,19 @@ pub use view::{
 /// scan, with `TooBigSelect` if the plan exceeds `max_join_size`, or if EXPLAIN has an invalid format.
 pub fn plan(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<Plan> {
     plan_statement(statement, params, ctx, false)
+}
+
+/// Finds the indexes with which a query or a DML statement would examine far fewer rows. Raises no warnings.
+///
+/// # Errors
+///
+/// Fails if binding or optimization fails.
+pub fn advise(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<IndexAdvice> {
+    let earlier_warnings = ctx.eval.warnings.count();
+    let advice =
+        ctx.eval.interruptible(|| optimizer::advise(&bind(statement, params, ctx)?, ctx.eval, ctx.cancel));
+    ctx.eval.warnings.truncate(earlier_warnings);
+    advice
 }
 
 /// Returns the largest row estimate of any operator that reads stored tables, directly or through its inputs.
@@ -133,6 +148,12 @@ fn plan_statement(
         return Ok(plan);
     };
     let format = explain_format(explain, ctx)?;
+    let advice = match &explain.target {
+        _ if format != Format::Advice => IndexAdvice::default(),
+        ast::ExplainTarget::Statement(target) if !explain.analyze => advise(target, params, ctx)?,
+        _ => return Err(Error::not_supported("FORMAT=ADVICE with ANALYZE or FOR CONNECTION")),
+    };
+    let earlier_steps = total_steps();
     let (text, target) = match &explain.target {
         ast::ExplainTarget::Statement(target) => {
             let text = ctx.text.get(explain.statement_offset..).unwrap_or_default();
@@ -143,6 +164,7 @@ fn plan_statement(
             (text, Plan::clone(&plan))
         }
     };
+    let planning_steps = total_steps().wrapping_sub(earlier_steps);
     let target = Box::new(target);
     let uses = target.uses.clone();
     let routines = target.routines.clone();
@@ -150,7 +172,9 @@ fn plan_statement(
     let columns = format.columns(explain.analyze).into_iter().enumerate();
     let columns = columns.map(|(id, (title, ty))| OutputColumn::computed(id, title, ty));
     let schema = Schema::new(columns.collect());
-    let body = PlanBody::Explain(ExplainPlan { analyze: explain.analyze, format, text, target, schema });
+    let analyze = explain.analyze;
+    let body =
+        PlanBody::Explain(ExplainPlan { analyze, format, text, target, planning_steps, advice, schema });
     let params = ctx.param_types.to_vec();
     Ok(Plan {
         body,

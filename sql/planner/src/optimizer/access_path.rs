@@ -257,7 +257,8 @@ pub fn conditions_on(scan: &LogicalScan, offset: usize) -> Vec<RangeExpr> {
     match_column(scan, offset).conditions.columns.pop().unwrap_or_default()
 }
 
-fn match_column(scan: &LogicalScan, offset: usize) -> KeyMatch {
+/// Matches the scan's filters against a key of one column.
+pub fn match_column(scan: &LogicalScan, offset: usize) -> KeyMatch {
     match_key(&[plain_key_column(scan, offset)], &scan.filters)
 }
 

@@ -33,8 +33,8 @@ pub fn push(plan: PhysicalPlan) -> PhysicalPlan {
 
 /// Implements `push`. `is_lookup` is true if the plan is the inner side of an index join.
 fn push_side(plan: PhysicalPlan, is_lookup: bool) -> PhysicalPlan {
-    let PhysicalPlan { node, schema, rows } = plan;
-    let make_plan = |node: PhysicalNode| PhysicalPlan { node, schema: schema.clone(), rows };
+    let PhysicalPlan { node, schema, rows, .. } = plan;
+    let make_plan = |node: PhysicalNode| PhysicalPlan::new(node, schema.clone(), rows);
     let push_child = |plan: Box<PhysicalPlan>| Box::new(push_side(*plan, is_lookup));
     match node {
         PhysicalNode::TableReader(reader) => {
@@ -176,7 +176,7 @@ fn with_gather(plan: PhysicalPlan, enabled: bool, options: GatherOptions) -> Phy
     let rows = plan.rows;
     let GatherOptions { keep_order, is_lookup } = options;
     let gather = Gather { input: Box::new(plan), keep_order, is_lookup };
-    PhysicalPlan { node: PhysicalNode::Gather(gather), schema, rows }
+    PhysicalPlan::new(PhysicalNode::Gather(gather), schema, rows)
 }
 
 /// Returns whether more operators can be pushed below a gather. They cannot follow an aggregate, sort or
@@ -251,11 +251,7 @@ fn push_sort(
             let options = GatherOptions::unordered(&gather);
             let partial_sort =
                 PhysicalNode::Sort { input: gather.input, keys: keys.clone(), limit: Some(region_limit) };
-            let partial_sort = PhysicalPlan {
-                node: partial_sort,
-                schema: input.schema.clone(),
-                rows: output_rows(&make_plan),
-            };
+            let partial_sort = PhysicalPlan::new(partial_sort, input.schema.clone(), output_rows(&make_plan));
             with_gather(partial_sort, true, options)
         }
         (node, _) => PhysicalPlan { node, ..*input },

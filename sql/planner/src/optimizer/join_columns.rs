@@ -95,7 +95,7 @@ fn project(plan: &mut PhysicalPlan, kept: &[usize]) {
     let column = |position: &usize| column_expr(&plan.schema.columns[*position]).map_columns(&|_| *position);
     let exprs: Vec<Expr> = kept.iter().map(column).collect();
     let node = PhysicalNode::Values { rows: Vec::new() };
-    let narrow = PhysicalPlan { node, schema: select(&plan.schema, kept), rows: plan.rows };
+    let narrow = PhysicalPlan::new(node, select(&plan.schema, kept), plan.rows);
     let input = Box::new(std::mem::replace(plan, narrow));
     plan.node = PhysicalNode::Project { input, exprs };
 }

@@ -23,8 +23,11 @@
 //! Then `physical` chooses operators and `access_path` chooses how each table is read. Finally `join_columns`
 //! narrows the inputs of large joins, `coprocessor` pushes operators down to the stores, and
 //! `runtime_filters` adds join filters to their scans.
+//!
+//! `advice` repeats all this with indexes that do not exist.
 
 pub mod access_path;
+mod advice;
 pub mod cardinality;
 mod constant_table;
 mod coprocessor;
@@ -50,7 +53,9 @@ use std::sync::Arc;
 use rutile_expr::EvalContext;
 use tokio_util::sync::CancellationToken;
 
+use self::advice::Trial;
 pub(crate) use self::index_kind::vector::distance_function;
+use crate::plan::advice::IndexAdvice;
 use crate::plan::dml::{
     Assignment, DeletePlan, InsertPlan, InsertSource, InsertValue, UpdatePlan, ViewCheck,
 };
@@ -68,7 +73,25 @@ use rutile_error::{Error, Result};
 /// # Errors
 ///
 /// Fails with `QueryInterrupted` if `cancel` fires, or if the plan needs an unsupported operator.
-pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &CancellationToken) -> Result<Plan> {
+pub fn optimize(bound: BoundStatement, eval: &EvalContext, cancel: &CancellationToken) -> Result<Plan> {
+    optimize_with(bound, eval, cancel, None)
+}
+
+/// Finds the indexes with which a statement would examine far fewer rows.
+pub(crate) fn advise(
+    bound: &BoundStatement,
+    eval: &EvalContext,
+    cancel: &CancellationToken,
+) -> Result<IndexAdvice> {
+    advice::search(&|trial| optimize_with(bound.clone(), eval, cancel, Some(trial)))
+}
+
+fn optimize_with(
+    mut bound: BoundStatement,
+    eval: &EvalContext,
+    cancel: &CancellationToken,
+    trial: Option<&mut Trial>,
+) -> Result<Plan> {
     rules::ctes::inline_ctes(&mut bound)?;
     rules::ctes::filter_ctes(&mut bound, eval);
     let mut optimizer = Optimizer {
@@ -78,6 +101,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         cte_rows: Vec::new(),
         estimates: Vec::new(),
         locks: Vec::new(),
+        trial,
     };
     let mut ctes = Vec::with_capacity(bound.ctes.len());
     for cte in bound.ctes {
@@ -189,25 +213,31 @@ struct Optimizer<'a> {
     /// See `Plan::estimates`.
     estimates: Vec<ScanEstimate>,
     locks: rules::full_text::ScanLocks,
+    /// The indexes to assume, if the plan is only for index advice.
+    trial: Option<&'a mut Trial>,
 }
 
 impl Optimizer<'_> {
-    fn query(&mut self, plan: LogicalPlan) -> Result<PhysicalPlan> {
+    fn query(&mut self, mut plan: LogicalPlan) -> Result<PhysicalPlan> {
+        if let Some(trial) = &self.trial {
+            trial.add_indexes(&mut plan);
+        }
         let plan = self.rewrite(plan)?;
+        if let Some(trial) = &mut self.trial {
+            trial.collect_candidates(&plan);
+        }
         ScanEstimate::collect(&plan, &mut self.estimates);
         let mut plan = physical::plan(&plan)?;
         self.refine(&mut plan);
+        plan.assign_ids();
         Ok(plan)
     }
 
     /// Applies the rules for physical plans to a plan and to its fallbacks.
     fn refine(&mut self, plan: &mut PhysicalPlan) {
         join_columns::prune(plan);
-        let placeholder = PhysicalPlan {
-            node: PhysicalNode::Values { rows: Vec::new() },
-            schema: Arc::clone(&plan.schema),
-            rows: 0.0,
-        };
+        let placeholder =
+            PhysicalPlan::new(PhysicalNode::Values { rows: Vec::new() }, Arc::clone(&plan.schema), 0.0);
         *plan = coprocessor::push(std::mem::replace(plan, placeholder));
         runtime_filters::add(plan, &mut self.next_slot);
         self.refine_fallbacks(plan);

@@ -28,6 +28,8 @@ pub enum Format {
     TidbJson,
     /// One graph for Graphviz's `dot`.
     Dot,
+    /// Instead of the plan, one row for each index that would improve it.
+    Advice,
 }
 
 impl Format {
@@ -41,6 +43,7 @@ impl Format {
             "JSON" => Format::Json(2),
             "TIDB_JSON" => Format::TidbJson,
             "DOT" => Format::Dot,
+            "ADVICE" => Format::Advice,
             _ => return None,
         })
     }
@@ -57,6 +60,14 @@ impl Format {
             Format::Traditional => return explain_table::columns(),
             Format::Tree | Format::Json(_) | Format::TidbJson => return vec![("EXPLAIN", document())],
             Format::Dot => return vec![("dot contents", document())],
+            Format::Advice => {
+                return vec![
+                    ("create_index", FieldType::varchar(LENGTH_UNSPECIFIED, Collation::DEFAULT)),
+                    ("rows_before", FieldType::bigint_unsigned()),
+                    ("rows_after", FieldType::bigint_unsigned()),
+                    ("gain", FieldType::bigint_unsigned()),
+                ];
+            }
         };
         titles
             .iter()
@@ -88,6 +99,13 @@ impl Format {
             Format::Json(1) => single_cell(pretty(&query_block::document(&root()))),
             Format::Json(_) => single_cell(pretty(&document(explain, &root()))),
             Format::TidbJson => single_cell(tidb_json(&nodes(), explain.analyze)),
+            Format::Advice => {
+                let advice = &explain.advice;
+                let figures = [advice.rows_before, advice.rows_after, advice.gain()];
+                let figures = figures.map(|figure| Datum::UInt(figure.round() as u64));
+                let rows = advice.indexes.iter().map(|index| vec![Datum::String(index.statement())]);
+                rows.map(|row| [row, figures.to_vec()].concat()).collect()
+            }
             Format::Dot => {
                 let mut output = ChargedText::default();
                 nodes().iter().for_each(|node| dot(node, &mut output));

@@ -1,6 +1,7 @@
 //! Query plans: the data structures that the binder and optimizer produce, the executor runs and EXPLAIN
 //! prints. This module does no I/O.
 
+pub mod advice;
 pub mod dml;
 pub mod estimate;
 pub mod explain;
@@ -211,6 +212,10 @@ pub struct ExplainPlan {
     /// The SQL text of the explained statement.
     pub text: String,
     pub target: Box<Plan>,
+    /// The work of planning `target`, in the steps of [`rutile_base::checkpoint`].
+    pub planning_steps: u64,
+    /// Empty unless the format is [`Format::Advice`].
+    pub advice: advice::IndexAdvice,
     pub schema: SchemaRef,
 }
 
@@ -298,6 +303,19 @@ pub enum ApplyKind {
 }
 
 impl Plan {
+    /// Returns the plans that read rows: that of the statement itself, and those of its CTEs and subqueries.
+    pub fn readers(&self) -> impl Iterator<Item = &PhysicalPlan> {
+        let own = match &self.body {
+            PlanBody::Query(reader)
+            | PlanBody::Update(UpdatePlan { reader, .. })
+            | PlanBody::Delete(DeletePlan { reader, .. }) => Some(reader),
+            PlanBody::Insert(InsertPlan { source: InsertSource::Query(query), .. }) => Some(&**query),
+            PlanBody::Insert(_) | PlanBody::Explain(_) => None,
+        };
+        let ctes = self.ctes.iter().map(|cte| &*cte.plan);
+        own.into_iter().chain(ctes).chain(self.subqueries.iter().map(|subquery| &*subquery.plan))
+    }
+
     /// Returns whether the plan is valid for the values that the variables in its LIMIT clauses have in
     /// `params`.
     pub fn accepts_limits(&self, params: &[Datum]) -> bool {

@@ -4,6 +4,7 @@
 //! values, so a prepared statement can reuse it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rutile_expr::Expr;
 use rutile_operators::store_plan::aggregate::AggregatePhase;
@@ -24,6 +25,9 @@ pub struct PhysicalPlan {
     pub schema: SchemaRef,
     /// Estimated number of output rows.
     pub rows: f64,
+    /// Identifies the node and its copies in runtime statistics. It is unique in the process, because nested
+    /// statements record theirs in the same place. It is 0 for a node that EXPLAIN does not show.
+    pub id: usize,
 }
 
 /// The operator of a physical plan node.
@@ -265,7 +269,7 @@ impl HashJoin {
     pub fn without_inputs(&self) -> HashJoin {
         let placeholder = |plan: &PhysicalPlan| {
             let node = PhysicalNode::Values { rows: Vec::new() };
-            Box::new(PhysicalPlan { node, schema: Arc::clone(&plan.schema), rows: plan.rows })
+            Box::new(PhysicalPlan::new(node, Arc::clone(&plan.schema), plan.rows))
         };
         HashJoin {
             kind: self.kind,
@@ -415,6 +419,41 @@ pub struct PhysicalApply {
 }
 
 impl PhysicalPlan {
+    /// Creates a node that has no id yet.
+    pub fn new(node: PhysicalNode, schema: SchemaRef, rows: f64) -> PhysicalPlan {
+        PhysicalPlan { node, schema, rows, id: 0 }
+    }
+
+    /// Returns the secondary indexes that this node reads.
+    pub fn indexes(&self) -> Vec<&Arc<IndexInfo>> {
+        match &self.node {
+            PhysicalNode::PointGet(get) => get.key.index.iter().collect(),
+            PhysicalNode::BatchPointGet(get) => get.keys.iter().take(1).flat_map(|key| &key.index).collect(),
+            PhysicalNode::IndexReader(reader) => vec![&reader.index],
+            PhysicalNode::IndexLookup(lookup) => {
+                let merged = lookup.merged_reads.iter().flat_map(|read| &read.index);
+                std::iter::once(&lookup.index).chain(merged).collect()
+            }
+            PhysicalNode::VectorSearch(search) => vec![&search.index],
+            _ => Vec::new(),
+        }
+    }
+
+    /// Gives each node its id. A plan that may run instead of an input gets the id of that input.
+    pub(crate) fn assign_ids(&mut self) {
+        static NEXT_ID: AtomicUsize = AtomicUsize::new(1);
+        self.id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        self.inputs_mut().into_iter().for_each(PhysicalPlan::assign_ids);
+        let inner = self.inputs().last().map_or(0, |inner| inner.id);
+        if let Some(fallback) = self.hash_fallback_mut() {
+            fallback.inner.id = inner;
+        }
+        if let PhysicalNode::HashJoin(join) = &mut self.node {
+            let probe = join.build_and_probe().1.id;
+            join.lookup.iter_mut().for_each(|lookup| lookup.plan.id = probe);
+        }
+    }
+
     /// Returns the table that this node reads directly, if any.
     pub fn access(&self) -> Option<&TableAccess> {
         match &self.node {

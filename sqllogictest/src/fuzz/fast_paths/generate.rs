@@ -54,7 +54,13 @@ const EXACT: [&str; 19] = [
     "CALL p($a, $id)",
 ];
 /// Queries whose plan decides which rows an expression sees, and so which warnings and errors it raises.
-const SEARCHES: [&str; 12] = [
+const SEARCHES: [&str; 15] = [
+    // The planner expects few rows to pass these conditions, so the plans switch.
+    "SELECT x.k, COUNT(*), SUM(y.k) FROM big x JOIN big y ON y.id = x.id + $k WHERE x.id % 1 = 0 AND x.k % 1 = 0 \
+     AND x.id DIV 99999 = 0 AND x.k DIV 99999 = 0 GROUP BY x.k",
+    "SELECT x.id, (SELECT MAX(y.id) FROM big y WHERE y.k = x.k) FROM big x WHERE x.id % 1 = 0 AND x.k % 1 = 0 \
+     AND x.id DIV 99999 = 0 AND x.k DIV 99999 = 0",
+    "SELECT id, a FROM big WHERE id >= $id AND id < 99999 AND k > 95",
     "SELECT id FROM t WHERE a $comparison $a OR s $comparison $text",
     "SELECT id FROM t WHERE a IN ($a, $a, $a) AND id BETWEEN $key AND 39",
     "SELECT id, $value FROM t WHERE $condition AND k <> $k",

@@ -150,7 +150,8 @@ async fn measure(conn: &mut Conn, monitor: &mut Conn, sql: &str, state: State) -
         for line in conn.query::<Row, _>(format!("EXPLAIN ANALYZE FORMAT=ROW {sql}")).await? {
             let text = |column: usize| line.get::<String, _>(column).unwrap_or_default();
             let details = text(5);
-            counts.operator_rows = counts.operator_rows.max(text(2).parse()?);
+            // The heading of a CTE or a subquery has no count.
+            counts.operator_rows = counts.operator_rows.max(text(2).parse().unwrap_or(0));
             counts.planning_steps += number_after(&details, "planning steps:") as u64;
             let reads_table = text(4).starts_with("table:");
             requests += number_after(&details, if reads_table { "loops:" } else { "requests:" });

@@ -159,6 +159,24 @@ fn bound_parameter_types_persist_across_executions() -> Result<()> {
     Ok(())
 }
 
+/// The result is a binary date. As a string, it would have ten characters.
+#[test]
+fn date_parameter_stays_a_date() -> Result<()> {
+    const DATE_TYPE: u8 = 10;
+    const LEAP_DAY: [u8; 5] = [4, 0xe8, 7, 2, 29];
+    let db = Deployment::start()?;
+    let mut raw = RawConn::log_in(&db)?;
+    let prepared = raw.command(b"\x16SELECT ?")?;
+    ensure!(prepared[0] == 0, "prepare returned {prepared:?}");
+    (0..4).try_for_each(|_| raw.read().map(|_| ()))?;
+    let execute = [&[0x17], &prepared[1..5], &[0, 1, 0, 0, 0, 0, 1, DATE_TYPE, 0], &LEAP_DAY].concat();
+    let count = raw.command(&execute)?;
+    ensure!(count == [1], "execute returned {count:?}");
+    let rows = raw.read_result()?;
+    ensure!(rows == [[&[0, 0][..], &LEAP_DAY].concat()], "{rows:?}");
+    Ok(())
+}
+
 #[test]
 fn show_warnings_reports_no_warnings_of_its_own() -> Result<()> {
     let db = Deployment::start()?;

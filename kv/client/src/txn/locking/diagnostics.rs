@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use rutile_base::cpu;
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{LockReadRequest, LockReadResponse, WaitForEntry};
 
@@ -53,6 +54,7 @@ impl<'a> RequestRecorder<'a> {
             last.wait_us = response.wait_us + if self.is_resumed { last.wait_us } else { 0 };
             last.wait_us
         });
+        cpu::with_current(|task| task.add_lock_waits(u64::from(!self.is_resumed), response.wait_us));
         let stats = &self.txn.core().lock_waits;
         stats.waits.fetch_add(u64::from(!self.is_resumed), Ordering::Relaxed);
         stats.time_us.fetch_add(response.wait_us, Ordering::Relaxed);

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::{LockWait, Locker};
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
+use crate::txn::LongWait;
 use crate::txn::lock_owner::LockOwner;
 use crate::txn::resolver::{ResolutionCount, flatten_shared_locks};
 
@@ -24,6 +25,9 @@ use crate::txn::resolver::{ResolutionCount, flatten_shared_locks};
 const ASYNC_COMMIT_GRACE_MS: u64 = 1000;
 /// Age from which an async-commit lock is no longer retried, because its commit is evidently stuck.
 const ASYNC_COMMIT_AGE_MS_MAX: u64 = 1500;
+
+/// Time from which a wait is reported. It is a little less than the time after which a store answers.
+const LONG_WAIT: Duration = Duration::from_millis(400);
 
 /// The waiting state of one locking operation.
 pub(super) struct Waiter {
@@ -113,6 +117,16 @@ impl Waiter {
         self.key = Some(key.clone());
         self.ticket = ticket;
         let locks = flatten_shared_locks(vec![lock]);
+        let holder = locks.iter().map(|lock| lock.lock_version).find(|ts| *ts != owner.start_ts.0);
+        if let Some(holder) = holder.filter(|_| waited && self.since.elapsed() >= LONG_WAIT) {
+            let elapsed = self.since.elapsed();
+            owner.core.lock_waits.report(LongWait {
+                waiter: owner.start_ts.0,
+                holder,
+                key: key.clone(),
+                elapsed,
+            });
+        }
         let now = owner.estimated_now();
         let is_expired = |lock: &LockInfo| owner.core.resolver.has_expired(lock, now);
         if waited || self.inspects_first || locks.iter().any(is_expired) {

@@ -143,6 +143,7 @@ impl<'a> GrantDeletion<'a> {
             text: request.text.clone(),
             params: request.params.clone(),
             attributes: Arc::clone(&request.attributes),
+            date_params: request.date_params.clone(),
             variable_types: request.variable_types.clone(),
             ..StatementRequest::default()
         };

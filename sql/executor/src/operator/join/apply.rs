@@ -15,7 +15,6 @@ use rutile_types::{Datum, array};
 
 use super::fallback::AdaptiveJoin;
 use crate::operator;
-use crate::operator::explain::OriginalNodes;
 use crate::operator::subquery::ResultCache;
 use crate::operator::{ExecContext, RowStream, filter, row_wise};
 
@@ -50,7 +49,7 @@ pub(crate) fn open(apply: &PhysicalApply, plan: &PhysicalPlan, ctx: &ExecContext
         ApplyKind::Value(_) => operator::open(&apply.outer, ctx)?,
         ApplyKind::Rows { .. } => operator::open(&apply.outer, &ctx.with_fan_out())?,
     };
-    let adaptive = AdaptiveJoin::new(apply.fallback.as_ref(), plan, (&apply.outer, &apply.inner), ctx);
+    let adaptive = AdaptiveJoin::new(apply.fallback.as_ref(), plan, &apply.outer, ctx);
     if matches!(kind, ApplyKind::Rows { .. }) || ctx.rows_wanted.is_some() {
         outer = row_wise::in_slices(outer, OUTER_ROWS_MAX, ctx);
     } else if adaptive.is_some() {
@@ -69,9 +68,6 @@ pub(crate) fn open(apply: &PhysicalApply, plan: &PhysicalPlan, ctx: &ExecContext
         results: ResultCache::default(),
         ctx: if apply.follows_inner { ctx.clone() } else { ctx.without_demand() },
     });
-    if let Some(profile) = &ctx.profile {
-        profile.add_copy(&OriginalNodes::from_plan(&apply.inner), &subplan.inner);
-    }
     let joined = outer.map(move |outer| {
         let outer = outer?;
         if let Some(joined) = subplan.adaptive.as_ref().and_then(|join| join.join(&outer)) {

@@ -24,10 +24,10 @@ use rutile_expr::{EvalContext, Expr, Warnings};
 use rutile_operators::error::from_datafusion;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::{HashFallback, PhysicalNode, PhysicalPlan};
+use rutile_schema::model::HandleKind;
 
 use super::hash_index::INDEX_BYTES_PER_ROW;
 use super::matcher::{JoinSpec, Matcher, Table};
-use crate::operator::explain::OriginalNodes;
 use crate::operator::{self, ExecContext, RowStream, filter};
 
 /// Factor by which the lookups must have cost more before another attempt, and by which an attempt may
@@ -48,8 +48,8 @@ pub(super) struct AdaptiveJoin {
     /// The cost above which the inner side is read.
     budget: AtomicU64,
     hashed: OnceLock<(Arc<Matcher>, Arc<Table>)>,
-    /// For EXPLAIN ANALYZE: the operator, and the root of its inner side.
-    profiled: Option<(usize, OriginalNodes)>,
+    /// The id of the operator.
+    node: usize,
     ctx: ExecContext,
 }
 
@@ -60,16 +60,35 @@ enum Attempt {
     Impossible,
 }
 
+/// Returns whether a plan has at most one row, because it starts from a point get and follows only integer
+/// primary keys.
+fn has_one_row(plan: &PhysicalPlan) -> bool {
+    fn finds_one_row(inner: &PhysicalPlan) -> bool {
+        match &inner.node {
+            PhysicalNode::Project { input, .. } => finds_one_row(input),
+            PhysicalNode::TableReader(reader) => matches!(reader.access.table.handle, HandleKind::Int { .. }),
+            _ => false,
+        }
+    }
+    match &plan.node {
+        PhysicalNode::PointGet(_) => true,
+        PhysicalNode::Project { input, .. } | PhysicalNode::Filter { input, .. } => has_one_row(input),
+        PhysicalNode::IndexJoin(join) => finds_one_row(&join.inner) && has_one_row(&join.outer),
+        _ => false,
+    }
+}
+
 impl AdaptiveJoin {
-    /// Returns the state for `plan`, whose inputs are `outer` and `inner`, unless it must not switch.
+    /// Returns the state for `plan`, whose first input is `outer`, unless it must not switch.
     pub(super) fn new(
         fallback: Option<&Arc<HashFallback>>,
         plan: &PhysicalPlan,
-        (outer, inner): (&PhysicalPlan, &PhysicalPlan),
+        outer: &PhysicalPlan,
         ctx: &ExecContext,
     ) -> Option<Arc<AdaptiveJoin>> {
         // The warnings of a deferred subquery go to whatever reads its value first.
-        let fallback = fallback.filter(|_| ctx.may_switch && !ctx.eval.state.has_deferred())?;
+        let fallback =
+            fallback.filter(|_| ctx.may_switch && !has_one_row(outer) && !ctx.eval.state.has_deferred())?;
         Some(Arc::new(AdaptiveJoin {
             fallback: Arc::clone(fallback),
             outer_schema: Arc::clone(&outer.schema),
@@ -77,7 +96,7 @@ impl AdaptiveJoin {
             spent: AtomicU64::new(0),
             budget: AtomicU64::new(fallback.cost as u64),
             hashed: OnceLock::new(),
-            profiled: ctx.profile.as_ref().map(|profile| (profile.key(plan), OriginalNodes::root(inner))),
+            node: plan.id,
             ctx: ctx.clone(),
         }))
     }
@@ -130,7 +149,7 @@ impl AdaptiveJoin {
         let Attempt::Read(batches) = attempt else { return Ok(()) };
         let HashFallback { kind, inner, on, filter, joined, .. } = &*self.fallback;
         let node = PhysicalNode::Values { rows: Vec::new() };
-        let outer = PhysicalPlan { node, schema: Arc::clone(&self.outer_schema), rows: 0.0 };
+        let outer = PhysicalPlan::new(node, Arc::clone(&self.outer_schema), 0.0);
         let spec = JoinSpec {
             kind: *kind,
             left: &outer,
@@ -146,7 +165,7 @@ impl AdaptiveJoin {
             table => table?,
         };
         self.hashed.get_or_init(|| (matcher, table));
-        self.ctx.note_switch(self.profiled.as_ref().map_or(0, |(node, _)| *node), || "hash join".to_owned());
+        self.ctx.note_switch(self.node, || "hash join".to_owned());
         Ok(())
     }
 
@@ -161,9 +180,6 @@ impl AdaptiveJoin {
             ..eval.for_folding()
         };
         let ctx = ExecContext { eval: Arc::new(private), offset: None, ..self.ctx.without_demand() };
-        if let (Some(profile), Some((_, root))) = (&ctx.profile, &self.profiled) {
-            profile.add_copy(root, &self.fallback.inner);
-        }
         match self.buffer_inner(rows_max, &ctx).await {
             Ok(attempt) if warnings.count() == 0 => Ok(attempt),
             Err(error) if !error.is_evaluation() && !is_out_of_memory(&error) => Err(error),

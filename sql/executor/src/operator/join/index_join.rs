@@ -19,7 +19,6 @@ use super::fallback::AdaptiveJoin;
 use super::matcher::{JoinSpec, Matcher};
 use crate::operator;
 use crate::operator::demand::{self, Demand};
-use crate::operator::explain::OriginalNodes;
 use crate::operator::{ExecContext, RowStream, limit, parallel};
 
 /// Number of outer rows in the first lookup batch, unless fewer rows are wanted.
@@ -73,7 +72,7 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
         probes_with_left: true,
     };
     ctx.combines_ranges = false;
-    let adaptive = AdaptiveJoin::new(node.fallback.as_ref(), plan, (&node.outer, &node.inner), &ctx);
+    let adaptive = AdaptiveJoin::new(node.fallback.as_ref(), plan, &node.outer, &ctx);
     let watched = |outer| match &adaptive {
         Some(join) => join.watch(outer, &node.keys),
         None => outer,
@@ -85,7 +84,6 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
         inner: (*node.inner).clone(),
         is_partitioned: has_partitions(&node.inner),
         first_row_decides: tests_existence && joins_every_inner_row(node),
-        originals: ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&node.inner)),
         matcher: Matcher::new(&spec, plan.schema.arrow(), &ctx),
         ctx: ctx.clone(),
     });
@@ -142,8 +140,7 @@ fn can_run_in_jobs(inner: &PhysicalPlan) -> bool {
 /// Returns a copy of a locking outer side whose scan rejects NULL keys, if that releases their rows. MySQL
 /// adds this condition to the outer table of an inner join.
 fn without_null_keys(node: &IndexJoin, ctx: &ExecContext) -> Result<Option<PhysicalPlan>> {
-    // A profile knows the nodes by their addresses.
-    if node.kind != JoinKind::Inner || ctx.statement.txn.locks_gaps() || ctx.profile.is_some() {
+    if node.kind != JoinKind::Inner || ctx.statement.txn.locks_gaps() {
         return Ok(None);
     }
     let mut outer = None;
@@ -274,7 +271,6 @@ struct Lookups {
     is_partitioned: bool,
     /// Whether the first inner row decides a semi or anti join.
     first_row_decides: bool,
-    originals: Option<OriginalNodes>,
     matcher: Arc<Matcher>,
     adaptive: Option<Arc<AdaptiveJoin>>,
     ctx: ExecContext,
@@ -293,9 +289,6 @@ impl Lookups {
         let mut copy = self.is_partitioned.then(|| self.inner.clone());
         let inner = copy.as_mut().unwrap_or(&mut self.inner);
         set_keys(inner, lookup_keys(&self.keys, std::slice::from_ref(&chunk), ctx)?)?;
-        if let (Some(profile), Some(originals)) = (&ctx.profile, &self.originals) {
-            profile.add_copy(originals, inner);
-        }
         let is_single = chunk.num_rows() == 1;
         match self.kind {
             JoinKind::Semi | JoinKind::Anti if is_single => {

@@ -35,7 +35,6 @@ use rutile_types::array;
 use rutile_types::batch_size::{BATCH_ROWS_MAX, rows_per_batch};
 
 use self::matcher::{JoinSpec, Matcher};
-use super::explain::OriginalNodes;
 use super::small_input::Buffered;
 use super::{ExecContext, RowStream, parallel, small_input};
 use crate::operator;
@@ -55,17 +54,10 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
         return run_hash_join(join, (build, operator::open(probe, ctx)?), &plan.schema, ctx);
     }
     // The best way to read the probe side is known only once the build side has been read.
-    let originals =
-        ctx.profile.as_ref().map(|_| (OriginalNodes::from_plan(probe), OriginalNodes::root(probe)));
     let join = Arc::new(join.clone());
     let schema = plan.schema.clone();
     let ctx = ctx.clone();
     let joined = async move {
-        let register_copy = |copy: &PhysicalPlan, root: bool| {
-            if let (Some(profile), Some(originals)) = (&ctx.profile, &originals) {
-                profile.add_copy(if root { &originals.1 } else { &originals.0 }, copy);
-            }
-        };
         let build = match join.lookup.as_ref().filter(|_| ctx.statement.allows(FastPath::AdaptiveJoins)) {
             None => build,
             Some(lookup) => match small_input::read_up_to(lookup.rows_max, build).await? {
@@ -73,13 +65,11 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
                 Buffered::Small(batches) => {
                     let mut side = (*lookup.plan).clone();
                     index_join::set_keys(&mut side, index_join::lookup_keys(&lookup.keys, &batches, &ctx)?)?;
-                    register_copy(&side, true);
                     let build_rows = replay(batches);
                     return run_hash_join(&join, (build_rows, operator::open(&side, &ctx)?), &schema, &ctx);
                 }
             },
         };
-        register_copy(join.build_and_probe().1, false);
         run_hash_join(&join, runtime_filter::with_runtime_filters(&join, build, &ctx)?, &schema, &ctx)
     };
     Ok(futures::stream::once(joined).try_flatten().boxed())

@@ -25,7 +25,7 @@ use rutile_types::scan::{PREFIX_LEN, ScanSpec};
 use super::row_batch::{entries_spec, rows_spec};
 use super::{io_counts, key_ranges, partitions, reader};
 use crate::operator;
-use crate::operator::explain::{CoprocessorStats, OriginalNodes};
+use crate::operator::explain::CoprocessorStats;
 use crate::operator::{ExecContext, RowStream, aggregate, limit};
 
 /// Number of rows in a region's first page if the query has a limit.
@@ -206,8 +206,7 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
     }
     let ctx = ctx.clone();
     let input = (*gather.input).clone();
-    let node = ctx.profile.as_ref().map_or(0, |profile| profile.key(plan));
-    let originals = ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&gather.input));
+    let node = plan.id;
     let started = async move {
         let mut ranges: Vec<KeyRange> = ranges.into();
         // Partition order may differ from key order.
@@ -222,9 +221,6 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
         let Some(view) = view.filter(|view| !view.has_local_data(&ranges)) else {
             // The ranges cannot be locked at once, or hold uncommitted or session-private data that the
             // stores do not have, so run locally.
-            if let (Some(profile), Some(originals)) = (&ctx.profile, &originals) {
-                profile.add_copy(originals, &input);
-            }
             return operator::open(&input, &ctx);
         };
         Ok(send_request(&view, ranges, request, schema, node, &ctx))

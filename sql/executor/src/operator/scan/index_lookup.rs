@@ -97,7 +97,7 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
         filtered_rows: None,
         may_push_down,
         keys_read: 0,
-        node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
+        node: plan.id,
         as_of: reader.access.as_of.clone(),
         ctx: ctx.clone(),
         remaining: row_limit(bounds),

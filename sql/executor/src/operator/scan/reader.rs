@@ -46,7 +46,7 @@ pub(crate) fn open_table(reader: &TableReader, plan: &PhysicalPlan, ctx: &ExecCo
             RowSource::Ranges(pages.for_demand(bounds, !reader.filter.is_empty(), ctx))
         }
     };
-    let mut state = ReaderState::new(rows, decoder, &reader.access, &reader.filter, node_key(plan, ctx), ctx);
+    let mut state = ReaderState::new(rows, decoder, &reader.access, &reader.filter, plan.id, ctx);
     state.remaining = row_limit(bounds);
     state.adaptive = AdaptiveScan::new(&reader.conditions, None, ctx);
     Ok(state.into_rows())
@@ -59,7 +59,7 @@ pub(crate) fn open_index(reader: &IndexReader, plan: &PhysicalPlan, ctx: &ExecCo
         BatchDecoder::for_index_entries(&reader.access, &reader.index, plan.schema.arrow(), &ctx.eval);
     let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, decoder.keys_only());
     let rows = RowSource::Ranges(pages.for_demand(bounds, !reader.filter.is_empty(), ctx));
-    let mut state = ReaderState::new(rows, decoder, &reader.access, &reader.filter, node_key(plan, ctx), ctx);
+    let mut state = ReaderState::new(rows, decoder, &reader.access, &reader.filter, plan.id, ctx);
     state.remaining = row_limit(bounds);
     state.adaptive = AdaptiveScan::new(&reader.conditions, Some(&reader.index), ctx);
     Ok(state.into_rows())
@@ -76,10 +76,6 @@ pub(super) fn open_keys(
     let decoder = BatchDecoder::for_rows(&fallback.access, schema, &ctx.eval, FEW_ROWS)?;
     let rows = RowSource::Keys(RowFetch::new(keys));
     Ok(ReaderState::new(rows, decoder, &fallback.access, &fallback.filter, node, ctx).into_rows())
-}
-
-fn node_key(plan: &PhysicalPlan, ctx: &ExecContext) -> usize {
-    ctx.profile.as_ref().map_or(0, |profile| profile.key(plan))
 }
 
 /// Returns the maximum number of rows that a reader must produce.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use rutile_base::clock;
+use rutile_monitor::lock_waits::{Outcome, Party, PastWait};
 use rutile_types::{FieldType, format};
 
 use super::locks::{Snapshot, key_owner};
@@ -16,8 +17,6 @@ use crate::system_tables::datetime_from_ms;
 
 /// Maximum length of a statement in the text, in bytes.
 const STATEMENT_BYTES_MAX: usize = 3000;
-/// Time for which the victim of a deadlock keeps its locks while it waits for the other servers' sessions.
-const DEADLOCK_REPORT_TIMEOUT: Duration = Duration::from_millis(250);
 
 fn heading(title: &str) -> String {
     let rule = "-".repeat(title.len());
@@ -27,21 +26,6 @@ fn heading(title: &str) -> String {
 /// Formats Unix milliseconds in the session's time zone.
 fn time(ms: u64, ctx: &StatementContext) -> String {
     format::to_text(&datetime_from_ms(ms as i64, ctx), &FieldType::datetime(0))
-}
-
-/// Returns the sessions of some transactions. It asks the other servers only if this server does not have all
-/// of the sessions.
-async fn sessions_of(transactions: Vec<u64>, ctx: &StatementContext) -> Vec<SessionInfo> {
-    let Some(peers) = ctx.catalog.as_ref().map(|catalog| catalog.peers()) else { return Vec::new() };
-    let count = transactions.len();
-    let request = ListSessions { transactions: Some(transactions), ..ListSessions::default() };
-    let mut sessions =
-        peers.call(peers.id(), request.clone(), DEADLOCK_REPORT_TIMEOUT).await.unwrap_or_default();
-    if sessions.len() < count {
-        let answers = peers.call_others(request, DEADLOCK_REPORT_TIMEOUT).await;
-        sessions.extend(answers.into_iter().flat_map(|(_, answer)| answer.unwrap_or_default()));
-    }
-    sessions
 }
 
 /// Describes a transaction, its connection and its running statement.
@@ -61,14 +45,13 @@ fn transaction(id: u64, snapshot: &Snapshot<'_>, ctx: &StatementContext) -> Stri
     )
 }
 
-/// Describes the deadlock of which the statement's transaction is the victim, if any. It must be called
-/// before the transaction is rolled back, while the other statements are still waiting.
-pub async fn deadlock_report(ctx: &StatementContext) -> Option<DeadlockReport> {
+/// Describes the deadlock of which the statement's transaction is the victim, if any, and returns its waits.
+/// It must be called before the transaction is rolled back, while the other statements are still waiting.
+pub async fn deadlock_report(ctx: &StatementContext) -> Option<(DeadlockReport, Vec<PastWait>)> {
     let cycle = ctx.txn.active_transaction()?.locker().take_deadlock();
-    if cycle.is_empty() {
-        return None;
-    }
-    let sessions = sessions_of(cycle.iter().map(|wait| wait.txn).collect(), ctx).await;
+    let victim = cycle.last()?.txn;
+    let peers = ctx.catalog.as_ref()?.peers();
+    let sessions = cluster::sessions_of(cycle.iter().map(|wait| wait.txn).collect(), peers).await;
     let snapshot = Snapshot::new(Vec::new(), sessions, ctx);
     let mut text = String::new();
     for (number, wait) in (1..).zip(&cycle) {
@@ -82,10 +65,21 @@ pub async fn deadlock_report(ctx: &StatementContext) -> Option<DeadlockReport> {
             snapshot.requested_mode(wait.txn),
         );
     }
-    Some(DeadlockReport {
-        at_ms: clock::now_ms(),
-        text: format!("{text}*** WE ROLL BACK TRANSACTION ({})\n", cycle.len()),
-    })
+    let at_ms = clock::now_ms();
+    let party = |transaction: u64, describe: fn(&SessionInfo) -> Party| {
+        snapshot.session(transaction).map_or(Party { transaction, ..Party::default() }, describe)
+    };
+    let waits = cycle.iter().map(|wait| PastWait {
+        started_ms: at_ms,
+        elapsed: Duration::from_millis(wait.wait_time),
+        key: wait.key.to_vec(),
+        waiter: party(wait.txn, SessionInfo::as_waiter),
+        holder: party(wait.wait_for_txn, SessionInfo::as_holder),
+        outcome: if wait.txn == victim { Outcome::DeadlockVictim } else { Outcome::Deadlock },
+        deadlock: Some(victim),
+    });
+    let text = format!("{text}*** WE ROLL BACK TRANSACTION ({})\n", cycle.len());
+    Some((DeadlockReport { at_ms, text }, waits.collect()))
 }
 
 /// Returns the `Status` column of SHOW ENGINE INNODB STATUS.

@@ -26,9 +26,10 @@ fn statement(thread: u64, event: StatementEvent) -> NamedRow {
     let (kind, digest) = match kind {
         Some(kind) => (kind.into_owned(), digest),
         None => {
-            let digest = Digest::new(text.as_bytes(), ParseOptions::default());
-            let hash = digest.hash();
-            let digest_text = digest.text();
+            let (hash, digest_text) = digest.unwrap_or_else(|| {
+                let digest = Digest::new(text.as_bytes(), ParseOptions::default());
+                (digest.hash(), digest.text())
+            });
             let verb = digest_text.split(' ').find(|word| *word != "(").unwrap_or_default().to_lowercase();
             (verb, Some((hash, digest_text)))
         }

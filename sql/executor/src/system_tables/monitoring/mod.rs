@@ -19,6 +19,7 @@ use rutile_types::Datum;
 
 pub use self::engine_status::{deadlock_report, engine_status};
 pub(super) use self::innodb::INDEX_ID_BITS;
+pub(super) use self::locks::key_owner;
 pub use self::setup::performance_schema_status;
 pub use self::table_io::IoCounts;
 use super::request::TableRequest;

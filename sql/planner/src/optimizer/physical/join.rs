@@ -172,7 +172,7 @@ fn index_join<'p>(
     let outer = Box::new(outer);
     let inner = Box::new(inner);
     let node = IndexJoin { kind, outer, inner, keys, on, filter, is_one_to_one, fallback };
-    Ok(PhysicalPlan { node: PhysicalNode::IndexJoin(node), schema, rows })
+    Ok(PhysicalPlan::new(PhysicalNode::IndexJoin(node), schema, rows))
 }
 
 /// Plans the hash join that may replace an Apply whose input has the columns of `outer`, and whose result
@@ -313,7 +313,7 @@ fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<
         }
         PhysicalNode::HashJoin(join)
     };
-    Ok(PhysicalPlan { node, schema, rows })
+    Ok(PhysicalPlan::new(node, schema, rows))
 }
 
 /// Plans the alternative of looking up the probe side by the build side's rows.

@@ -179,7 +179,7 @@ fn node<'p>(
         LogicalPlan::Values { rows, schema } => {
             let count = rows.len() as f64;
             let rows = rows.clone();
-            PhysicalPlan { node: PhysicalNode::Values { rows }, schema: schema.clone(), rows: count }
+            PhysicalPlan::new(PhysicalNode::Values { rows }, schema.clone(), count)
         }
         LogicalPlan::Join(join) => return join_node(join, required, estimates.rows(logical), estimates),
         LogicalPlan::Aggregate(aggregate) => {
@@ -198,7 +198,7 @@ fn node<'p>(
             };
             let inputs: Vec<_> = inputs.iter().enumerate().map(plan_input).collect::<Result<_>>()?;
             let rows = inputs.iter().map(|input| input.rows).sum();
-            PhysicalPlan { node: PhysicalNode::Union { inputs }, schema: schema.clone(), rows }
+            PhysicalPlan::new(PhysicalNode::Union { inputs }, schema.clone(), rows)
         }
         LogicalPlan::Apply(apply) => return apply_node(apply, required, estimates.rows(logical), estimates),
         LogicalPlan::JsonTable(LogicalJsonTable { input, document, table, optional, schema }) => {
@@ -207,7 +207,7 @@ fn node<'p>(
             let document = resolve_columns(document, &input.schema)?;
             let table = Arc::clone(table);
             let node = PhysicalJsonTable { input, document, table, optional: *optional };
-            PhysicalPlan { node: PhysicalNode::JsonTable(node), schema: schema.clone(), rows }
+            PhysicalPlan::new(PhysicalNode::JsonTable(node), schema.clone(), rows)
         }
         LogicalPlan::Window(window) => return window_node(window, required, estimates),
         LogicalPlan::Recursion(LogicalRecursion { number, seed, steps, distinct, limit, schema }) => {
@@ -220,11 +220,11 @@ fn node<'p>(
             };
             let node = PhysicalNode::Recursion(Arc::new(recursion));
             let rows = estimates.rows(logical);
-            PhysicalPlan { node, schema: schema.clone(), rows }
+            PhysicalPlan::new(node, schema.clone(), rows)
         }
         LogicalPlan::CteRead(LogicalCteRead { source, name, positions, schema, rows, .. }) => {
             let read = PhysicalCteRead { source: *source, name: name.clone(), positions: positions.clone() };
-            PhysicalPlan { node: PhysicalNode::CteRead(read), schema: schema.clone(), rows: *rows }
+            PhysicalPlan::new(PhysicalNode::CteRead(read), schema.clone(), *rows)
         }
     };
     Ok((plan, false))
@@ -249,7 +249,7 @@ fn filter(input: PhysicalPlan, predicates: &[Expr]) -> Result<PhysicalPlan> {
     let predicates = resolve_all(predicates, &input.schema)?;
     let schema = input.schema.clone();
     let rows = (input.rows * 0.8).max(1.0);
-    Ok(PhysicalPlan { node: PhysicalNode::Filter { input: Box::new(input), predicates }, schema, rows })
+    Ok(PhysicalPlan::new(PhysicalNode::Filter { input: Box::new(input), predicates }, schema, rows))
 }
 
 /// Adds a projection, unless it only renames columns. A projection over a point get is merged into it, so
@@ -287,7 +287,7 @@ fn project(mut input: PhysicalPlan, exprs: &[Expr], schema: SchemaRef) -> Result
         }
     }
     let rows = input.rows;
-    Ok(PhysicalPlan { node: PhysicalNode::Project { input: Box::new(input), exprs }, schema, rows })
+    Ok(PhysicalPlan::new(PhysicalNode::Project { input: Box::new(input), exprs }, schema, rows))
 }
 
 fn plan_limit<'p>(
@@ -316,7 +316,7 @@ fn plan_limit<'p>(
 fn limit_node(input: PhysicalPlan, limit: LimitClause) -> PhysicalPlan {
     let schema = input.schema.clone();
     let rows = input.rows.min(limit.count_estimate().unwrap_or(f64::MAX));
-    PhysicalPlan { node: PhysicalNode::Limit { input: Box::new(input), limit }, schema, rows }
+    PhysicalPlan::new(PhysicalNode::Limit { input: Box::new(input), limit }, schema, rows)
 }
 
 /// Adds a Sort node, unless the input can be read in the order of `keys`. `limited` holds the limit above it.
@@ -351,7 +351,7 @@ fn plan_sort<'p>(
     let count = limit.as_ref().and_then(LimitClause::count_estimate);
     let schema = input.schema.clone();
     let rows = input.rows.min(count.unwrap_or(f64::MAX));
-    Ok(PhysicalPlan { node: PhysicalNode::Sort { input: Box::new(input), keys, limit }, schema, rows })
+    Ok(PhysicalPlan::new(PhysicalNode::Sort { input: Box::new(input), keys, limit }, schema, rows))
 }
 
 fn sort_keys(keys: &[SortKey], schema: &Schema) -> Result<Vec<SortKey>> {
@@ -381,7 +381,7 @@ fn window_node<'p>(
     let schema = Schema::new(input.schema.columns.iter().cloned().chain(outputs).collect());
     let rows = input.rows;
     let node = PhysicalWindow { input: Box::new(input), partition_by, order_by, calls };
-    Ok((PhysicalPlan { node: PhysicalNode::Window(node), schema, rows }, ordered))
+    Ok((PhysicalPlan::new(PhysicalNode::Window(node), schema, rows), ordered))
 }
 
 fn distinct(input: PhysicalPlan, is_streaming: bool) -> PhysicalPlan {
@@ -396,7 +396,7 @@ fn distinct(input: PhysicalPlan, is_streaming: bool) -> PhysicalPlan {
         calls: Vec::new(),
         is_streaming,
     };
-    PhysicalPlan { node: PhysicalNode::Aggregate(aggregate), schema, rows }
+    PhysicalPlan::new(PhysicalNode::Aggregate(aggregate), schema, rows)
 }
 
 fn aggregate_node(
@@ -418,7 +418,7 @@ fn aggregate_node(
         is_sorted || (required.route.is_none() && key_order::try_stream_aggregate(&mut input, &group));
     let node =
         AggregateNode { stage: AggregatePhase::Complete, input: Box::new(input), group, calls, is_streaming };
-    Ok(PhysicalPlan { node: PhysicalNode::Aggregate(node), schema: aggregate.schema.clone(), rows })
+    Ok(PhysicalPlan::new(PhysicalNode::Aggregate(node), aggregate.schema.clone(), rows))
 }
 
 /// Plans an Apply. Also returns whether its output has the required order.
@@ -463,7 +463,7 @@ fn apply_node<'p>(
         bindings,
         follows_inner,
     });
-    Ok((PhysicalPlan { node, schema, rows }, ordered))
+    Ok((PhysicalPlan::new(node, schema, rows), ordered))
 }
 
 fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(PhysicalPlan, bool)> {
@@ -475,7 +475,7 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
     if scan.is_virtual {
         let filter = resolve_all(&scan.filters, &schema)?;
         let node = PhysicalNode::MemTable(MemTable { access, filter });
-        return Ok((PhysicalPlan { node, schema, rows: PSEUDO_ROWS }, false));
+        return Ok((PhysicalPlan::new(node, schema, PSEUDO_ROWS), false));
     }
     let limit = required.limit.as_ref().or(scan.limit.as_ref());
     let wanted = required.rows_wanted.or_else(|| limit.and_then(LimitClause::rows_consumed));
@@ -513,10 +513,10 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
                 filter,
                 project: None,
             });
-            return Ok((PhysicalPlan { node, schema, rows }, true));
+            return Ok((PhysicalPlan::new(node, schema, rows), true));
         }
         let node = PhysicalNode::BatchPointGet(BatchPointGet { access, keys, filter });
-        return Ok((PhysicalPlan { node, schema, rows }, false));
+        return Ok((PhysicalPlan::new(node, schema, rows), false));
     }
     let path = access_path::choose(scan, &required.order, wanted);
     // A skip scan provides no order, but the few rows of a loose index scan are cheap to sort.
@@ -633,5 +633,5 @@ fn plan_reader(
             scanned,
         }),
     };
-    Ok((PhysicalPlan { node, schema, rows }, ordered))
+    Ok((PhysicalPlan::new(node, schema, rows), ordered))
 }

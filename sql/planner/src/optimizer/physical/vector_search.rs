@@ -73,5 +73,5 @@ fn plan_search(scan: &LogicalScan, key: &SortKey, limit: &LimitClause) -> Result
         limit: limit.clone(),
         exact: Box::new(exact),
     });
-    filter(PhysicalPlan { node, schema: scan.schema.clone(), rows }, &thresholds).map(Some)
+    filter(PhysicalPlan::new(node, scan.schema.clone(), rows), &thresholds).map(Some)
 }

@@ -328,7 +328,7 @@ impl LockingReader {
             unlocked_row: None,
             push_down_at: PAGE_ROWS_MAX,
             pushed_down: None,
-            node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
+            node: plan.id,
         })
     }
 
@@ -535,7 +535,7 @@ impl LockingReader {
         self.ctx.note_switch(self.node, || fallback::describe(read));
         let searches =
             search::for_conditions(&self.access, read.index.as_ref(), &read.conditions, false, &self.ctx)?;
-        let plan = PhysicalPlan { node: reader_by(read, fallback), schema, rows: 1.0 };
+        let plan = PhysicalPlan::new(reader_by(read, fallback), schema, 1.0);
         let other = LockingReader::new(&plan, &self.access, self.clause, searches, &self.ctx)?;
         *self = LockingReader { remaining: self.remaining, node: self.node, ..other };
         Ok(())
