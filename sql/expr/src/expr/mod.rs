@@ -516,7 +516,10 @@ impl Expr {
             let all_literal = call.args.iter().all(|arg| {
                 matches!(arg, Expr::Literal { .. }) || (stable && matches!(arg, Expr::Param { .. }))
             });
-            let is_opaque = call.func.name == "collate" || call.subquery_slot().is_some();
+            // The planner chooses the index for a comparison with JSON by the type of the converted constant.
+            let is_opaque = call.func.name == "collate"
+                || (call.func.name == "to_json" && !stable)
+                || call.subquery_slot().is_some();
             if !all_literal || call.func.volatility > limit || is_opaque {
                 return expr;
             }

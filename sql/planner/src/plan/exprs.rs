@@ -8,6 +8,7 @@ use rutile_expr::{Call, Expr, Volatility};
 
 use super::logical::{CteRows, LimitClause, LockClause, LogicalCteRead, LogicalPlan, LogicalRecursion};
 use super::schema::{ColumnId, OutputColumn, Schema};
+use super::{ApplyKind, SubqueryKind};
 
 /// Returns whether two expressions compute the same value. Columns are compared by id only.
 pub fn same_expr(a: &Expr, b: &Expr) -> bool {
@@ -259,6 +260,20 @@ pub fn any_lock(plan: &LogicalPlan, test: fn(LockClause) -> bool) -> bool {
 /// Returns whether a plan has a locking read.
 pub fn locks_rows(plan: &LogicalPlan) -> bool {
     any_lock(plan, |_| true)
+}
+
+/// Returns whether computing a plan's values may raise an error or a warning.
+pub fn values_may_raise(plan: &LogicalPlan) -> bool {
+    let mut raises = match plan {
+        LogicalPlan::Apply(apply) => apply.kind == ApplyKind::Value(SubqueryKind::Scalar),
+        LogicalPlan::Aggregate(aggregate) => {
+            aggregate.calls.iter().any(|call| matches!(&*call.name, "group_concat" | "json_objectagg"))
+        }
+        LogicalPlan::JsonTable(_) | LogicalPlan::Recursion(_) => true,
+        _ => false,
+    };
+    for_each_expr(plan, &mut |expr| raises |= expr.may_raise());
+    raises || children(plan).into_iter().any(values_may_raise)
 }
 
 /// Returns whether an expression's value may differ between evaluations for the same row.

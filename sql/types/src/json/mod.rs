@@ -13,7 +13,7 @@ pub mod size;
 use std::cmp::Ordering;
 
 pub use binary::JsonView;
-pub use order::{scalar_of_sort_key, sort_key};
+pub use order::sort_key;
 pub use parse::{JsonParseError, parse, parse_preserving_order};
 pub use path::{Index, JsonPath, Leg};
 pub use print::{pretty, quoted};

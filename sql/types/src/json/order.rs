@@ -48,36 +48,6 @@ pub fn sort_key(value: &Json, out: &mut Vec<u8>) {
     }
 }
 
-/// Returns the string or number that has this [`sort_key`]. A whole number is an integer if it fits one.
-#[must_use]
-pub fn scalar_of_sort_key(key: &[u8]) -> Option<Json> {
-    match key {
-        [3, text @ .., 0, 0] if !text.contains(&0) => {
-            Some(Json::String(String::from_utf8(text.to_vec()).ok()?))
-        }
-        [2, 1] => Some(Json::Int(0)),
-        [2, sign, encoded @ .., _] => {
-            let is_negative = *sign == 0;
-            let encoded: Vec<u8> =
-                encoded.iter().map(|byte| if is_negative { !byte } else { *byte }).collect();
-            let (power, digits) = encoded.split_first_chunk()?;
-            let power = (u32::from_be_bytes(*power) ^ 1 << 31) as i32;
-            let digits = str::from_utf8(digits).ok()?;
-            let whole_len = usize::try_from(power).unwrap_or(0);
-            let sign = if is_negative { "-" } else { "" };
-            let text = match digits.split_at_checked(whole_len) {
-                Some((whole, fraction)) if !fraction.is_empty() => {
-                    let zeros = "0".repeat(usize::try_from(-power).unwrap_or(0));
-                    format!("{sign}0{whole}.{zeros}{fraction}")
-                }
-                _ => format!("{sign}{digits:0<whole_len$}"),
-            };
-            text.parse().map(Json::Int).ok().or_else(|| Decimal::parse_exact(&text).map(Json::Decimal))
-        }
-        _ => None,
-    }
-}
-
 fn push_bits(tag: u8, bits: u64, out: &mut Vec<u8>) {
     out.push(tag);
     out.extend_from_slice(&bits.to_be_bytes());
@@ -122,15 +92,6 @@ fn push_number(text: &str, out: &mut Vec<u8>) {
 mod tests {
     use super::super::parse;
     use super::*;
-
-    #[test]
-    fn scalars_are_recovered_from_their_keys() {
-        for text in ["0", "7", "-7", "1200", "-1200", "1.5", "-0.025", "0.5", "\"\"", "\"b77\""] {
-            let mut key = Vec::new();
-            sort_key(&parse(text).unwrap(), &mut key);
-            assert_eq!(scalar_of_sort_key(&key).unwrap().to_string(), text);
-        }
-    }
 
     #[test]
     fn documents_are_ordered_by_type_and_value() {

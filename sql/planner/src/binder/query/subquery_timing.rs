@@ -36,14 +36,17 @@ use crate::context::BindContext;
 use crate::optimizer::rules::decorrelate::can_become_join;
 use crate::plan::exprs::{
     any_expr, children, column_expr, for_all_exprs_mut, for_each_expr, free_columns, is_volatile,
-    is_volatile_by_itself, locks_rows, varies,
+    is_volatile_by_itself, locks_rows, values_may_raise, varies,
 };
 use crate::plan::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalSubquery};
 use crate::plan::schema::ColumnId;
-use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming};
+use crate::plan::{SubqueryKind, SubqueryTiming};
 
 /// Row count above which a table is too large to scan once per outer row.
 const RESCANNED_ROWS_MAX: f64 = 5_000.0;
+/// Number of Apply nodes in one clause. Each passes on the values of all earlier ones, so their planning time
+/// grows with the square of their number. Further subqueries are calls.
+const APPLIES_MAX: usize = 256;
 
 /// Turns the bound plan of a subquery into an expression. It binds no syntax, so it does not recurse into the
 /// binder.
@@ -127,7 +130,7 @@ impl SubqueryPlanner<'_> {
             return names.in_branch && in_outermost_select_list;
         }
         let reads_assigned_column = outer_ids.iter().any(|id| names.assigned_columns.contains(id));
-        if !names.has_input || reads_assigned_column {
+        if !names.has_input || reads_assigned_column || names.applies.len() >= APPLIES_MAX {
             return true;
         }
         let may_run_early = || can_become_join(plan, kind) && (!may_raise(plan) || reads_large_table(plan));
@@ -272,20 +275,6 @@ fn stabilize_variables(plan: &mut LogicalPlan) {
 fn may_raise(plan: &LogicalPlan) -> bool {
     // A locking read can wait and fail, and its locks are observable.
     locks_rows(plan) || values_may_raise(plan)
-}
-
-/// Returns whether computing a plan's values may raise an error or a warning.
-fn values_may_raise(plan: &LogicalPlan) -> bool {
-    let mut raises = match plan {
-        LogicalPlan::Apply(apply) => apply.kind == ApplyKind::Value(SubqueryKind::Scalar),
-        LogicalPlan::Aggregate(aggregate) => {
-            aggregate.calls.iter().any(|call| matches!(&*call.name, "group_concat" | "json_objectagg"))
-        }
-        LogicalPlan::JsonTable(_) | LogicalPlan::Recursion(_) => true,
-        _ => false,
-    };
-    for_each_expr(plan, &mut |expr| raises |= expr.may_raise());
-    raises || children(plan).into_iter().any(values_may_raise)
 }
 
 /// Returns whether a plan reads a table that is known to be large.

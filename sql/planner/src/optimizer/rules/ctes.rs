@@ -7,7 +7,8 @@
 //! its only reference.
 //!
 //! A materialized CTE computes only the rows that some reader may keep: if one reader wants `year = 2001` and
-//! the other `year = 2002`, it gets the filter `year = 2001 OR year = 2002`.
+//! the other `year = 2002`, it gets the filter `year = 2001 OR year = 2002`. MySQL computes all rows of such a
+//! CTE, so one that may raise an error or a warning gets no filter.
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,7 +19,7 @@ use super::push_down::push_down;
 use crate::plan::dml::{InsertSource, RowCheck};
 use crate::plan::exprs::{
     children, children_mut, count_nodes, for_each_expr_mut, free_columns, is_volatile,
-    is_volatile_when_merged, locks_rows, varies, with_filter,
+    is_volatile_when_merged, locks_rows, values_may_raise, varies, with_filter,
 };
 use crate::plan::logical::{
     BoundStatement, CteRows, LogicalCte, LogicalCteRead, LogicalPlan, LogicalStatement,
@@ -102,7 +103,8 @@ pub fn filter_ctes(bound: &mut BoundStatement, eval: &EvalContext) {
     bound.subqueries.iter().for_each(|subquery| collect(&subquery.plan, &mut readers));
     statement_plans(&mut bound.statement).into_iter().for_each(|plan| collect(plan, &mut readers));
     for (number, cte) in bound.ctes.iter_mut().enumerate().rev() {
-        if !cte.is_speculative && !is_volatile(&cte.plan) && !locks_rows(&cte.plan) {
+        let has_effects = is_volatile(&cte.plan) || locks_rows(&cte.plan) || values_may_raise(&cte.plan);
+        if !cte.is_speculative && !has_effects {
             let schema = cte.plan.schema();
             let implied = (0..schema.len()).filter_map(|position| {
                 let condition = implied_condition(&readers[number], position, eval)?;
@@ -127,7 +129,7 @@ fn collect_readers(plan: &LogicalPlan, late_slots: &HashSet<usize>, readers: &mu
     let on_one_column = |predicate: &Expr| {
         let [id] = predicate.columns()[..] else { return None };
         let position = read.positions[read.schema.position(id)?];
-        let mut is_movable = !varies(predicate) && !predicate.may_raise();
+        let mut is_movable = !varies(predicate) && !predicate.may_raise() && keeps_groups(predicate);
         predicate.visit(&mut |part| {
             is_movable &= !matches!(part, Expr::Param { index, .. } if late_slots.contains(index));
             is_movable
@@ -135,6 +137,22 @@ fn collect_readers(plan: &LogicalPlan, late_slots: &HashSet<usize>, readers: &mu
         is_movable.then(|| predicate.clone().map_columns(&|_| position))
     };
     readers[*cte].push(predicates.iter().filter_map(on_one_column).collect());
+}
+
+/// Returns whether a condition treats all strings alike that are equal in their column's collation. Any other
+/// would divide the groups of a GROUP BY or a window, if it were applied before them.
+fn keeps_groups(condition: &Expr) -> bool {
+    !condition.any_call(&|call| {
+        let is_comparison = matches!(call.func.name, "=" | "<=>" | "<>" | "<" | "<=" | ">" | ">=" | "in");
+        call.args.iter().any(|arg| match arg {
+            Expr::Column { field_type, .. }
+                if field_type.is_string() && !field_type.collation.is_bytewise() =>
+            {
+                call.func.name != "is_null" && !(is_comparison && call.collation == field_type.collation)
+            }
+            _ => false,
+        })
+    })
 }
 
 /// Returns the disjunction of the readers' conditions on one column, if every reader has one.

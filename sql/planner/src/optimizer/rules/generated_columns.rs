@@ -10,10 +10,10 @@
 //! it in the type of those constants replaces it, and the comparison then uses the column's type and
 //! collation. See "Optimizer Use of Generated Column Indexes" in the MySQL manual.
 
+use rutile_expr::func::cast::EXPLICIT_CAST;
 use rutile_expr::{Call, EvalContext, Expr, registry};
 use rutile_types::field_type::Family;
-use rutile_types::json::{self, Json};
-use rutile_types::{Charset, Collation, Datum, FieldType};
+use rutile_types::{Charset, Collation, Datum, FieldType, MysqlType};
 
 use crate::optimizer::access_path::visible_indexes;
 use crate::plan::exprs::{children_mut, column_expr, for_each_expr_mut};
@@ -138,7 +138,7 @@ fn compare_column(
     eval: &EvalContext,
 ) -> Option<Expr> {
     let position = comparison.args.iter().position(|arg| !arg.is_constant())?;
-    let member = without(&comparison.args[position], &["json_key", "cast"]);
+    let member = as_written(&comparison.args[position]);
     let offset = scan.offset_of(id)?;
     let info = &scan.table.columns[offset];
     let held = if info.hidden { without(definition, &["collate", "cast", "convert"]) } else { definition };
@@ -155,19 +155,31 @@ fn compare_column(
     }
     let column = column_expr(&scan.schema.columns[scan.schema.position(id)?]);
     let ty = column.field_type();
-    // A string that keeps its quotation marks, or an index whose collation the comparison does not name,
-    // would give other results.
-    let is_comparable_text = held.function_name() == Some("json_unquote")
-        && ty.collation.charset() == Charset::Utf8mb4
-        && (!info.hidden || ty.collation == Collation::Utf8mb4Bin);
-    if ty.is_string() && !is_comparable_text {
-        return None;
-    }
+    // A string that keeps its quotation marks, an index whose collation the comparison does not name, or a
+    // column that lacks the collation that a constant names, would give other results.
+    let names_collation = comparison.args.iter().any(|arg| arg.any_call(&|call| call.func.name == "collate"));
+    let is_unquoted = held.function_name() == Some("json_unquote");
+    let constant_family = match ty.family() {
+        Family::String
+            if is_unquoted
+                && ty.collation.charset() == Charset::Utf8mb4
+                && (!info.hidden || ty.collation == Collation::Utf8mb4Bin)
+                && (!names_collation || ty.collation == comparison.collation) =>
+        {
+            Family::String
+        }
+        Family::Time if is_unquoted && !info.hidden && !names_collation && !ty.is_timestamp() => {
+            Family::String
+        }
+        Family::Double if ty.tp == MysqlType::Double => Family::Double,
+        exact @ (Family::Int | Family::Decimal) => exact,
+        _ => return None,
+    };
     let operand = |(index, arg): (usize, &Expr)| {
-        if index == position { Some(column.clone()) } else { written_constant(arg, ty.family()) }
+        if index == position { Some(column.clone()) } else { written_constant(arg, constant_family) }
     };
     let args: Vec<Expr> = comparison.args.iter().enumerate().map(operand).collect::<Option<_>>()?;
-    if ty.family() == Family::Decimal {
+    if matches!(ty.family(), Family::Decimal | Family::Time) {
         return registry::resolve(eval, comparison.func.name, args).ok();
     }
     let collation = if ty.is_string() { ty.collation } else { Collation::Binary };
@@ -182,27 +194,32 @@ fn without<'e>(expr: &'e Expr, functions: &[&str]) -> &'e Expr {
     }
 }
 
+/// Removes the conversions that a comparison has added to its operand. A CAST of the statement stays.
+fn as_written(operand: &Expr) -> &Expr {
+    match operand {
+        Expr::Call(call)
+            if matches!(call.func.name, "json_key" | "to_json" | "cast")
+                && !std::ptr::eq(call.func, &raw const EXPLICIT_CAST) =>
+        {
+            as_written(&call.args[0])
+        }
+        _ => operand,
+    }
+}
+
 /// Returns a constant as it was before its conversion for a comparison with JSON, if it was of this family.
 fn written_constant(converted: &Expr, family: Family) -> Option<Expr> {
-    let constant = match (without(converted, &["json_key", "to_json", "cast"]), family) {
-        (Expr::Literal { value: Datum::Bytes(key), .. }, _) => match json::scalar_of_sort_key(key)? {
-            Json::String(text) => Expr::string(&text, Collation::DEFAULT),
-            Json::Int(number) => Expr::int(number),
-            Json::Decimal(number) => {
-                let ty = FieldType::decimal(number.precision(), number.scale());
-                Expr::literal(Datum::Decimal(number), ty)
-            }
-            _ => return None,
-        },
-        (Expr::Literal { value: Datum::Double(number), .. }, Family::Int) => {
+    let constant = match (as_written(converted), family) {
+        // A literal that is compared with unquoted text has already become a DOUBLE.
+        (Expr::Literal { value: Datum::Double(number), .. }, Family::Int)
+            if converted.field_type().family() == Family::Double =>
+        {
             Expr::int(number.to_string().parse().ok()?)
         }
         (other, _) => other.clone(),
     };
     let ty = constant.field_type();
-    let is_supported =
-        matches!(family, Family::Int | Family::Decimal | Family::String) && !ty.is_binary_string();
-    (is_supported && ty.family() == family && constant.is_constant()).then_some(constant)
+    (ty.family() == family && !ty.is_binary_string() && constant.is_constant()).then_some(constant)
 }
 
 fn column_ref(generated: &IndexedGeneratedColumn) -> Expr {
