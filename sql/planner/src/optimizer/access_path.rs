@@ -36,10 +36,11 @@ const UNCACHED_LOOKUP_FACTOR: f64 = 2.5;
 const RANGE_COST: f64 = 50.0;
 /// Cost of one row in a batch get.
 const FETCH_COST: f64 = 25.0;
-/// Row count above which scans benefit from the column cache and parallelism, while lookups miss every cache.
-/// The cost of lookups grows with the table size from here.
+/// The size of a table for which these two costs hold. Scans of larger tables benefit more from the column
+/// cache and parallelism, while their lookups miss every cache.
 const LARGE_TABLE_ROWS_MIN: f64 = 200_000.0;
-/// Maximum factor by which lookups in a large table are penalized.
+/// The range of the factor on the cost of lookups.
+const LOOKUP_PENALTY_MIN: f64 = 0.2;
 const LOOKUP_PENALTY_MAX: f64 = 8.0;
 /// Fraction of its ranges that a scan under a limit is assumed to read before its filters start to match, if
 /// the statistics cannot tell. This allows for the risk that all matching rows lie at the far end.
@@ -76,7 +77,11 @@ impl AccessPath {
     /// costs only `LOOKUP_COST_PER_ROW`, so that an index is used where MySQL would use it.
     pub fn cost_in_join(&self, scan: &LogicalScan) -> f64 {
         let fetches_rows = self.index.is_some() && !self.covering && scan.lock.is_none();
-        if fetches_rows { self.cost * FETCH_COST / LOOKUP_COST_PER_ROW } else { self.cost }
+        if fetches_rows {
+            self.cost * FETCH_COST * seek_penalty(scan).min(1.0) / LOOKUP_COST_PER_ROW
+        } else {
+            self.cost
+        }
     }
 
     /// Returns whether `other` is at least as good in every respect and its ranges come from more filters.
@@ -181,10 +186,10 @@ pub fn sort_cost(rows: f64) -> f64 {
     rows * rows.max(2.0).log2() * 0.1
 }
 
-/// Returns how much more a seek costs in this table than in a small table, relative to a scanned row: 1 up to
-/// 200,000 rows, 5 at a million, and at most 8.
+/// Returns the factor on the cost of a seek in this table, relative to a scanned row: 0.2 up to 40,000 rows,
+/// 1 at 200,000, 5 at a million, and at most 8.
 pub fn seek_penalty(scan: &LogicalScan) -> f64 {
-    (scan.stats.rows / LARGE_TABLE_ROWS_MIN).clamp(1.0, LOOKUP_PENALTY_MAX)
+    (scan.stats.rows / LARGE_TABLE_ROWS_MIN).clamp(LOOKUP_PENALTY_MIN, LOOKUP_PENALTY_MAX)
 }
 
 /// Returns the secondary indexes of any kind that a scan may use.
@@ -396,20 +401,28 @@ fn finds_all_rows(columns: &[KeyColumn], key_match: &KeyMatch) -> bool {
     inverted.is_none_or(|position| key_match.conditions.columns.len() > position)
 }
 
-/// Returns the keys whose ranges use a filter that those of `path` do not, the most selective first, and the
-/// number of keys that `path` may examine before they are tried. The parent stops after `wanted` rows.
-pub fn fallback_reads(
-    scan: &LogicalScan,
-    path: &AccessPath,
-    wanted: Option<f64>,
-) -> Option<(Vec<KeyRead>, usize)> {
-    let KeyMatch { conditions, used, .. } = &path.key_match;
-    let is_plain = path.index.as_ref().is_none_or(|index| index.is_ordered())
+/// Returns whether a reader on `path` can switch to another key.
+pub fn may_switch(scan: &LogicalScan, path: &AccessPath) -> bool {
+    let conditions = &path.key_match.conditions;
+    path.index.as_ref().is_none_or(|index| index.is_ordered())
         && path.merged_reads.is_empty()
         && conditions.skip.is_none()
-        && conditions.search.is_none();
-    if !is_plain || used.len() == scan.filters.len() || !scan.hints.is_empty() {
-        return None;
+        && conditions.search.is_none()
+        && scan.hints.is_empty()
+}
+
+/// Returns the shortest path that provides `order`.
+pub fn ordered_path(scan: &LogicalScan, order: &[SortKey]) -> Option<AccessPath> {
+    let by_index = usable_indexes(scan).filter_map(|index| index_path(scan, index, order));
+    let paths = std::iter::once(table_path(scan, order)).chain(by_index);
+    paths.filter(|path| path.ordered).min_by(|a, b| a.rows.total_cmp(&b.rows))
+}
+
+/// Returns the keys whose ranges use a filter that those of `path` do not, the most selective first.
+pub fn fallback_reads(scan: &LogicalScan, path: &AccessPath) -> Vec<KeyRead> {
+    let used = &path.key_match.used;
+    if used.len() == scan.filters.len() {
+        return Vec::new();
     }
     let mut candidates = Vec::new();
     for (index, columns) in range_keys(scan) {
@@ -428,17 +441,22 @@ pub fn fallback_reads(
             kept.push((index, key_match));
         }
     }
-    if kept.is_empty() {
-        return None;
-    }
-    let expected = match wanted {
+    kept.into_iter().map(|(index, key_match)| KeyRead { index, conditions: key_match.conditions }).collect()
+}
+
+/// Returns the number of keys that `path` should examine, or 0 if it is unknown. The parent stops after `wanted`
+/// rows.
+pub fn expected_keys(scan: &LogicalScan, path: &AccessPath, wanted: Option<f64>) -> f64 {
+    match wanted {
         _ if scan.stats.is_pseudo() => 0.0,
         Some(wanted) => rows_read(scan, path, wanted, scan.rows()),
         None => path.rows,
-    };
-    let reads =
-        kept.into_iter().map(|(index, key_match)| KeyRead { index, conditions: key_match.conditions });
-    Some((reads.collect(), (expected * ESTIMATE_ERROR_MAX).max(UNCHECKED_KEYS_MAX) as usize))
+    }
+}
+
+/// Returns the number of keys that a reader may examine before other keys are tried.
+pub fn unchecked_keys(expected: f64) -> usize {
+    (expected * ESTIMATE_ERROR_MAX).max(UNCHECKED_KEYS_MAX) as usize
 }
 
 /// Estimates the number of rows in the ranges of a key. `key_match` is the match of `filters` with its

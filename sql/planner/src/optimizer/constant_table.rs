@@ -2,16 +2,19 @@
 //! parameters of the rest of the join. See "const" in "EXPLAIN Join Types" of the MySQL manual.
 //!
 //! `… tenant t JOIN post p ON p.tenant = t.id WHERE t.slug = 'a' ORDER BY p.at LIMIT 3` is then planned like
-//! `WHERE p.tenant = ? ORDER BY p.at LIMIT 3`, for which an index on `(tenant, at)` provides the order.
+//! `WHERE p.tenant = ? ORDER BY p.at LIMIT 3`, for which an index on `(tenant, at)` provides the order. A
+//! condition such as `p.at > t.since` likewise becomes a range. Other joins gain nothing over an index join.
+
+use rutile_expr::Expr;
 
 use super::access_path;
 use super::join_graph::is_reorderable;
-use super::nested_loop::NestedLoops;
+use super::nested_loop::{NestedLoops, project};
 use super::rules::propagate::propagate;
 use super::rules::push_down::{apply_schema, join_schema, push_down};
 use crate::plan::ApplyKind;
-use crate::plan::exprs::{bind_columns, with_filter};
-use crate::plan::logical::{JoinKind, LogicalApply, LogicalPlan, SortKey};
+use crate::plan::exprs::{bind_columns, column_id, with_filter};
+use crate::plan::logical::{JoinKind, LogicalApply, LogicalJoin, LogicalPlan, SortKey};
 use crate::plan::schema::{ColumnId, Schema};
 
 /// A constant table that has been taken out of a join.
@@ -22,8 +25,13 @@ pub struct ConstantRow {
 }
 
 impl ConstantRow {
-    /// Returns the join of the row with `rest`, the plan from which it was extracted.
-    pub fn apply(self, rest: LogicalPlan) -> LogicalPlan {
+    /// Returns the keys of `order` by which the rest of the join must be sorted.
+    pub fn remaining_order(&self, order: &[SortKey]) -> Vec<SortKey> {
+        order_without(order, &self.table)
+    }
+
+    /// Returns the join of the row with `rest`, the plan from which it was extracted. That plan had `schema`.
+    pub fn apply(self, rest: LogicalPlan, schema: &Schema) -> LogicalPlan {
         let mut apply = LogicalApply {
             outer: Box::new(self.table),
             inner: Box::new(rest),
@@ -33,19 +41,48 @@ impl ConstantRow {
             fallback: None,
         };
         apply.schema = apply_schema(&apply, None);
-        LogicalPlan::Apply(apply)
+        // A semi join does not return the columns of its table.
+        if apply.schema.len() == schema.len() {
+            LogicalPlan::Apply(apply)
+        } else {
+            project(LogicalPlan::Apply(apply), schema.columns.clone())
+        }
     }
 }
 
 /// Returns whether a plan is a snapshot read of one row by a unique key.
 pub fn is_constant(plan: &LogicalPlan) -> bool {
-    let LogicalPlan::Scan(scan) = plan else { return false };
-    scan.lock.is_none()
-        && scan.join_method.is_none()
-        && access_path::point_keys(scan).is_some_and(|(keys, _)| keys.len() == 1)
+    match plan {
+        LogicalPlan::Project { input, exprs, .. } => {
+            exprs.iter().all(|expr| column_id(expr).is_some()) && is_constant(input)
+        }
+        LogicalPlan::Scan(scan) => {
+            scan.lock.is_none()
+                && scan.join_method.is_none()
+                && access_path::point_keys(scan).is_some_and(|(keys, _)| keys.len() == 1)
+        }
+        _ => false,
+    }
 }
 
-/// Removes a constant table that has no key of `order` from a tree of joins, if there is one.
+/// Returns the keys of `order` that are not columns of a constant `table`.
+pub fn order_without(order: &[SortKey], table: &LogicalPlan) -> Vec<SortKey> {
+    let varies = |key: &&SortKey| column_id(&key.expr).is_none_or(|id| !table.schema().contains(id));
+    order.iter().filter(varies).cloned().collect()
+}
+
+/// Returns whether a condition of `join` bounds a column of another table by a value of `table`.
+fn bounds_range(join: &LogicalJoin, table: &LogicalPlan) -> bool {
+    let is_bound = |bound: &Expr| bound.columns().iter().all(|id| table.schema().contains(*id));
+    let is_range =
+        |column: &Expr, bound: &Expr| column_id(column).is_some() && !is_bound(column) && is_bound(bound);
+    join.filter.iter().any(|condition| match (condition.function_name(), condition.args()) {
+        (Some("<" | "<=" | ">" | ">="), [a, b]) => is_range(a, b) || is_range(b, a),
+        _ => false,
+    })
+}
+
+/// Removes a constant table from a tree of joins, if its values may let a key provide `order` or a range.
 pub fn extract(
     plan: &mut LogicalPlan,
     order: &[SortKey],
@@ -62,15 +99,19 @@ fn remove(plan: &mut LogicalPlan, order: &[SortKey], loops: &mut NestedLoops<'_>
         return None;
     }
     let is_inner = join.kind == JoinKind::Inner;
-    let is_candidate = |side: &LogicalPlan| {
-        is_inner
+    let is_candidate = |join: &LogicalJoin, side: &LogicalPlan| {
+        let order = order_without(order, side);
+        (!order.is_empty() || bounds_range(join, side))
             && !order.iter().flat_map(|key| key.expr.columns()).any(|id| side.schema().contains(id))
             && is_constant(side)
     };
-    if is_candidate(&join.right) {
+    // A semi join with at most one row is an inner join.
+    let is_on_right = (is_inner || join.kind == JoinKind::Semi) && is_candidate(join, &join.right);
+    if is_on_right {
+        join.kind = JoinKind::Inner;
         std::mem::swap(&mut join.left, &mut join.right);
     }
-    let is_found = is_candidate(&join.left);
+    let is_found = is_on_right || (is_inner && is_candidate(join, &join.left));
     let mut row = if is_found {
         ConstantRow { table: std::mem::replace(&mut *join.left, LogicalPlan::dual()), bindings: Vec::new() }
     } else {

@@ -66,10 +66,11 @@ fn visit(mut plan: LogicalPlan, demand: Option<&Demand>, loops: &mut NestedLoops
     if is_graph(&plan) {
         // The nested loops of locking reads are left to `locking::joins`.
         let is_snapshot = !locks_rows(&plan);
-        if let Some(demand) = demand.filter(|demand| is_snapshot && !demand.order.is_empty())
-            && let Some(row) = constant_table::extract(&mut plan, &demand.order, loops)
-        {
-            return row.apply(visit(plan, Some(demand), loops));
+        let order = demand.map_or(&[][..], |demand| &demand.order);
+        let schema = plan.schema().clone();
+        if is_snapshot && let Some(row) = constant_table::extract(&mut plan, order, loops) {
+            let demand = demand.map(|demand| Demand { order: row.remaining_order(order), rows: demand.rows });
+            return row.apply(visit(plan, demand.as_ref(), loops), &schema);
         }
         let mut graph = JoinGraph::new(plan, &mut |input| visit(input, None, loops));
         let trees = Search::new(&graph, is_snapshot.then_some(&*loops)).run(demand.filter(|_| is_snapshot));
@@ -162,7 +163,7 @@ pub fn hashing_cost<'p>(plan: &'p LogicalPlan, estimates: &Estimates<'p>) -> f64
 /// Returns the cost of starting to read the tables of a plan.
 pub fn start_cost(plan: &LogicalPlan) -> f64 {
     match plan {
-        LogicalPlan::Scan(scan) => APPLY_START_COST * access_path::seek_penalty(scan),
+        LogicalPlan::Scan(scan) => APPLY_START_COST * access_path::seek_penalty(scan).max(1.0),
         _ => children(plan).into_iter().map(start_cost).sum(),
     }
 }

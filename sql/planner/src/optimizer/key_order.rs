@@ -1,12 +1,16 @@
 //! Uses the key order of scans for stream aggregation and merge joins, which need no hash table.
 
+use std::sync::Arc;
+
 use rutile_expr::Expr;
 use rutile_schema::model::{HandleKind, IndexInfo};
 use rutile_types::field_type::Family;
 
 use crate::plan::exprs::column_id;
-use crate::plan::logical::JoinKind;
-use crate::plan::physical::{HashJoin, IndexReader, PhysicalNode, PhysicalPlan, TableAccess, TableReader};
+use crate::plan::logical::{JoinKind, SortKey};
+use crate::plan::physical::{
+    HashJoin, IndexReader, PhysicalNode, PhysicalPlan, ScanFallback, TableAccess, TableReader,
+};
 
 /// Makes `input` keep its order if that makes the rows of each group adjacent. Returns whether it does.
 pub fn try_stream_aggregate(input: &mut PhysicalPlan, keys: &[Expr]) -> bool {
@@ -88,12 +92,21 @@ fn output_positions(access: &TableAccess, offsets: impl Iterator<Item = usize>) 
 }
 
 fn keep_order(plan: &mut PhysicalPlan) {
+    let order = output_order(plan);
     match &mut plan.node {
         PhysicalNode::TableReader(TableReader { keep_order, conditions, .. })
         | PhysicalNode::IndexReader(IndexReader { keep_order, conditions, .. }) => {
             *keep_order = true;
-            // Another key would have another order.
-            conditions.fallback = None;
+            // The rows of another key must be sorted, which a locking read does not do.
+            let fallback = conditions.fallback.take().filter(|fallback| fallback.access.lock.is_none());
+            let key = |position: usize| {
+                let column = &plan.schema.columns[position];
+                SortKey { expr: Expr::column(position, &column.name, column.ty.clone()), desc: false }
+            };
+            conditions.fallback = fallback.map(|fallback| {
+                let order = order.into_iter().map(key).collect();
+                Arc::new(ScanFallback { order, top_n: None, ..Arc::unwrap_or_clone(fallback) })
+            });
         }
         PhysicalNode::Filter { input, .. } | PhysicalNode::Project { input, .. } => keep_order(input),
         _ => {}

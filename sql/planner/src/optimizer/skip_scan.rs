@@ -23,6 +23,8 @@ use crate::plan::schema::{ColumnId, Schema};
 
 /// Cost of one seek, which is a request of its own.
 const SEEK_COST: f64 = 250.0;
+/// Number of listed groups whose seeks are always affordable.
+const LISTED_GROUPS_MAX: f64 = 4.0;
 
 /// The values that decide the result of an aggregate. Other rows can be skipped.
 #[derive(Debug, Clone)]
@@ -82,9 +84,13 @@ pub fn choose(
     is_sorted: bool,
     cost_max: f64,
 ) -> Option<AccessPath> {
-    if cost_max <= 2.0 * SEEK_COST || scan.lock.is_some() || scan.stats.is_pseudo() {
+    let is_pseudo = scan.stats.is_pseudo();
+    let may_pay_off = if is_pseudo { groups.is_some() } else { cost_max > 2.0 * SEEK_COST };
+    if !may_pay_off || scan.lock.is_some() {
         return None;
     }
+    // Without statistics, only the seeks to listed groups are known to be few.
+    let cost_max = if is_pseudo { cost_max.min(LISTED_GROUPS_MAX + 1.0) } else { cost_max };
     let primary =
         scan.table.primary().filter(|_| scan.table.handle == HandleKind::Common && scan.hints.is_empty());
     let covering = usable_indexes(scan).filter(|index| covers(&scan.table, index, &scan.offsets));
@@ -207,7 +213,12 @@ impl Candidate<'_> {
                 if read.rows == SkipRows::All { in_ranges * selectivity(suffix_filters) } else { prefixes };
         }
         // These rows are decoded in the SQL server.
-        let cost = ((prefixes * seeks + 1.0) * SEEK_COST + 2.0 * rows) * seek_penalty(scan);
+        let mut cost = ((prefixes * seeks + 1.0) * SEEK_COST + 2.0 * rows) * seek_penalty(scan).max(1.0);
+        // Without statistics, a few listed groups may have any size, whereas their seeks are bounded.
+        let is_listed = points + lists == skip.prefix_len && prefixes_max <= LISTED_GROUPS_MAX;
+        if scan.stats.is_pseudo() && is_listed && skip.reads.iter().all(|read| read.rows != SkipRows::All) {
+            cost = cost.min(prefixes);
+        }
         let conditions = AccessConditions { skip: Some(Box::new(skip)), ..conditions };
         AccessPath {
             index: self.index.cloned(),

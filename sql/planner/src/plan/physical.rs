@@ -169,9 +169,11 @@ pub struct KeyRead {
 
 /// The other keys by which a reader can find its rows. See "Plans that recover" in
 /// `docs/architecture/executor.md`.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ScanFallback {
     pub access: TableAccess,
+    /// The estimated number of keys that the reader examines.
+    pub keys_expected: usize,
     /// The number of keys that the reader examines before it counts those of `reads`.
     pub keys_max: usize,
     pub reads: Vec<KeyRead>,
@@ -180,6 +182,16 @@ pub struct ScanFallback {
     pub filter: Vec<Expr>,
     /// The order that the reader provides, or nothing.
     pub order: Vec<SortKey>,
+    /// For a reader below a top-N: a key in its order, whose first rows may suffice.
+    pub top_n: Option<OrderedRead>,
+}
+
+/// The first rows of some key ranges, in their order.
+#[derive(Debug, Clone)]
+pub struct OrderedRead {
+    pub read: KeyRead,
+    pub desc: bool,
+    pub limit: LimitClause,
 }
 
 /// An index lookup: scans an index for handles, then fetches their rows.

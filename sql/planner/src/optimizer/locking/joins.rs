@@ -98,6 +98,14 @@ fn footprint(plan: &LogicalPlan) -> Footprint {
         {
             Footprint { row_cost, ..*right }
         }
+        // So will the keys of a subquery, if they can be looked up.
+        (LogicalPlan::Join(join), [left, right]) if join.kind == JoinKind::Semi && right.is_restricted() => {
+            let rows = lookup_rows(JoinKind::Inner, &join.left, &join.filter).map(|each| right.rows * each);
+            match rows.filter(|rows| right.read + rows < left.read) {
+                Some(rows) => Footprint { read: right.read + rows, rows, row_cost, ..*left },
+                None => Footprint { row_cost, ..*left },
+            }
+        }
         (LogicalPlan::Union { .. }, _) => {
             let sum = |part: fn(&Footprint) -> f64| inputs.iter().map(part).sum::<f64>();
             let read = sum(|input| input.read);
@@ -387,6 +395,8 @@ impl JoinPlanner<'_> {
         };
         let chosen = match hinted_method(inner) {
             Some(JoinMethod::Hash | JoinMethod::Merge) => None,
+            // The joins of a subquery may start from its own conditions, which its probes would only test.
+            None if base_scan(inner).is_none() && alone.is_restricted() && alone.read < outer_rows => None,
             None if prefers_apply => apply().or_else(lookup),
             _ => lookup().or_else(apply),
         };
@@ -455,7 +465,7 @@ fn lookup_rows(kind: JoinKind, inner: &LogicalPlan, conditions: &[Expr]) -> Opti
     Some(rows_along(&lookup.route, inner, lookup.keys.len()))
 }
 
-/// Returns the assumed number of rows that a lookup by `key_len` columns reads from its first tables.
+/// Returns the assumed number of rows that a lookup by `key_len` columns reads from its last tables.
 fn rows_along(route: &Route, plan: &LogicalPlan, key_len: usize) -> f64 {
     match (route, plan) {
         (Route::Table(path), LogicalPlan::Scan(scan)) => {
@@ -463,7 +473,10 @@ fn rows_along(route: &Route, plan: &LogicalPlan, key_len: usize) -> f64 {
             if fraction > 0.0 { range_rows(scan, path.rows, fraction) } else { 1.0 }
         }
         (Route::Join(route), LogicalPlan::Join(join)) => {
-            rows_along(&route.first, if route.starts_right { &join.right } else { &join.left }, key_len)
+            let (first, second) =
+                if route.starts_right { (&join.right, &join.left) } else { (&join.left, &join.right) };
+            rows_along(&route.first, first, key_len)
+                * rows_along(&route.second.route, second, route.second.keys.len())
         }
         (Route::Union(routes), LogicalPlan::Union { inputs, .. }) => {
             routes.iter().zip(inputs).map(|(route, input)| rows_along(route, input, key_len)).sum()

@@ -24,9 +24,9 @@ use crate::plan::logical::{
     LogicalPlan, LogicalRecursion, LogicalScan, LogicalWindow, SortKey,
 };
 use crate::plan::physical::{
-    AggregateNode, BatchPointGet, IndexLookup, IndexReader, MemTable, PartitionPruning, PhysicalApply,
-    PhysicalCteRead, PhysicalJsonTable, PhysicalNode, PhysicalPlan, PhysicalRecursion, PhysicalWindow,
-    PointGet, ScanFallback, TableAccess, TableReader,
+    AggregateNode, BatchPointGet, IndexLookup, IndexReader, KeyRead, MemTable, OrderedRead, PartitionPruning,
+    PhysicalApply, PhysicalCteRead, PhysicalJsonTable, PhysicalNode, PhysicalPlan, PhysicalRecursion,
+    PhysicalWindow, PointGet, ScanFallback, TableAccess, TableReader,
 };
 use crate::plan::schema::{Schema, SchemaRef};
 
@@ -428,14 +428,18 @@ fn apply_node<'p>(
     rows: f64,
     estimates: &Estimates<'p>,
 ) -> Result<(PhysicalPlan, bool)> {
+    let inner_order = constant_table::order_without(&required.order, &apply.outer);
     let follows_inner = apply.kind == ApplyKind::Rows { optional: false }
         && !required.locks_rows
         && constant_table::is_constant(&apply.outer)
-        && demand::is_ordered_by(&required.order, apply.inner.schema());
+        && demand::is_ordered_by(&inner_order, apply.inner.schema());
     let (outer, inner, ordered) = if follows_inner {
-        let required = RequiredProperties { groups: None, route: None, ..required.clone() };
-        let (inner, ordered) = node(&apply.inner, &required, estimates)?;
-        (plan_unordered(&apply.outer, estimates)?, inner, ordered && !required.order.is_empty())
+        let is_constant_order = inner_order.is_empty();
+        let of_inner =
+            RequiredProperties { order: inner_order, groups: None, route: None, ..required.clone() };
+        let (inner, ordered) = node(&apply.inner, &of_inner, estimates)?;
+        let ordered = (ordered || is_constant_order) && !required.order.is_empty();
+        (plan_unordered(&apply.outer, estimates)?, inner, ordered)
     } else {
         let (outer, ordered) = plan_outer(&apply.outer, required, rows, estimates)?;
         (outer, plan_unordered(&apply.inner, estimates)?, ordered)
@@ -525,32 +529,59 @@ fn plan_scan(scan: &LogicalScan, required: &RequiredProperties) -> Result<(Physi
     let skipping =
         if may_skip { skip_scan::choose(scan, required.groups.as_ref(), is_sorted, path.cost) } else { None };
     let mut path = skipping.unwrap_or(path);
-    path.key_match.conditions.fallback = scan_fallback(scan, &access, &path, required, wanted)?;
-    plan_reader(scan, access, path, required)
+    // A locking read has another order once it has switched. Without a limit it locks all rows anyway, so
+    // they can be sorted afterwards.
+    let may_be_sorted = scan.lock.is_some() && limit.is_none() && wanted.is_none() && !required.locks_rows;
+    let keeps_order = path.ordered && !may_be_sorted;
+    let fallback = scan_fallback(scan, &access, &path, keeps_order, required, wanted)?;
+    let loses_order = fallback.is_some() && !keeps_order;
+    path.key_match.conditions.fallback = fallback;
+    let (plan, ordered) = plan_reader(scan, access, path, required)?;
+    Ok((plan, ordered && !loses_order))
 }
 
-/// Plans what a reader does if `path` holds far more than was estimated.
+/// Plans what a reader does if `path` holds far more than was estimated. With `keeps_order`, it must then still
+/// provide the required order.
 fn scan_fallback(
     scan: &LogicalScan,
     access: &TableAccess,
     path: &AccessPath,
+    keeps_order: bool,
     required: &RequiredProperties,
     wanted: Option<f64>,
 ) -> Result<Option<Arc<ScanFallback>>> {
-    let order = if path.ordered { &required.order[..] } else { &[] };
+    let order = if keeps_order { &required.order[..] } else { &[] };
     let wanted = wanted.filter(|_| path.ordered || required.order.is_empty());
     // A locking read chooses before it keeps a lock, so it must be expected to read all of its ranges.
     let stops_early = !order.is_empty() || wanted.is_some_and(|rows| rows < scan.rows());
-    if (scan.lock.is_some() && stops_early) || scan.filters.iter().any(varies) {
+    if (scan.lock.is_some() && stops_early)
+        || scan.filters.iter().any(varies)
+        || !access_path::may_switch(scan, path)
+    {
         return Ok(None);
     }
-    let Some((reads, keys_max)) = access_path::fallback_reads(scan, path, wanted) else { return Ok(None) };
+    let reads = access_path::fallback_reads(scan, path);
+    let is_sorted_above = !path.ordered && !required.order.is_empty();
+    let limit = required
+        .limit
+        .clone()
+        .filter(|_| is_sorted_above && scan.lock.is_none() && scan.partitions.is_none());
+    let top_n = limit.and_then(|limit| {
+        let AccessPath { index, key_match, desc, .. } = access_path::ordered_path(scan, &required.order)?;
+        Some(OrderedRead { read: KeyRead { index, conditions: key_match.conditions }, desc, limit })
+    });
+    if reads.is_empty() && top_n.is_none() {
+        return Ok(None);
+    }
+    let expected = access_path::expected_keys(scan, path, wanted);
     let used = &path.key_match.used;
     let of_ranges = used.iter().map(|position| &scan.filters[*position]);
     Ok(Some(Arc::new(ScanFallback {
         access: access.clone(),
-        keys_max,
+        keys_expected: expected as usize,
+        keys_max: access_path::unchecked_keys(expected),
         reads,
+        top_n,
         filter: resolve_all(of_ranges.chain(residual_filters(&scan.filters, used)), &scan.schema)?,
         order: sort_keys(order, &scan.schema)?,
     })))

@@ -74,6 +74,21 @@ struct OuterRows {
     are_locked: bool,
     /// See [`locking::joins::has_few_rows`].
     are_few: bool,
+    /// The number of earlier subqueries for the same rows.
+    earlier_subqueries: usize,
+}
+
+/// Number of subqueries in one select list whose joins take part in the search for a join order. Each such
+/// search estimates all the joins below it again.
+const REORDERED_SUBQUERIES_MAX: usize = 3;
+
+/// Excludes the topmost join of a plan from reordering.
+fn keep_in_place(plan: &mut LogicalPlan) {
+    match plan {
+        LogicalPlan::Join(join) => join.straight = true,
+        LogicalPlan::Project { input, .. } => keep_in_place(input),
+        _ => {}
+    }
 }
 
 /// If `condition` is a column or its negation, returns the column and whether it is negated.
@@ -180,9 +195,14 @@ impl Decorrelate<'_> {
             return semi_or_anti_join(*apply.outer, join, *negated);
         }
         let outer_rows = outer_rows.unwrap_or_else(|| self.estimate_outer(&apply.outer));
-        self.last_outer = Some(outer_rows);
+        let earlier_subqueries = outer_rows.earlier_subqueries;
+        self.last_outer = Some(OuterRows { earlier_subqueries: earlier_subqueries + 1, ..outer_rows });
         if !self.is_apply_cheaper(&apply, outer_rows, demand) {
-            return append_value(*apply.outer, join, output);
+            let mut plan = append_value(*apply.outer, join, output);
+            if earlier_subqueries >= REORDERED_SUBQUERIES_MAX {
+                keep_in_place(&mut plan);
+            }
+            return plan;
         }
         let fallback = as_fallback(outer, join);
         self.keep_apply(LogicalApply { fallback, ..apply }, Some(output))
@@ -265,6 +285,7 @@ impl Decorrelate<'_> {
         OuterRows {
             count: Estimates::default().rows(&outer),
             are_locked: locks_rows(&outer),
+            earlier_subqueries: 0,
             are_few: locking::joins::has_few_rows(&outer),
         }
     }

@@ -287,17 +287,20 @@ impl LockingReader {
                 .found_through(&access.table, searches.front().and_then(|search| search.index.as_deref())),
         };
         let bounds = limit.map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
-        let combines_ranges = ctx.combines_ranges
-            && retention == Retention::RecordsAndGaps
-            && !desc
-            && clause.wait == LockWaitPolicy::Default
-            && ctx.statement.allows(FastPath::SpeculativeLocks);
         let fallback = match &plan.node {
             PhysicalNode::TableReader(TableReader { conditions, .. })
             | PhysicalNode::IndexReader(IndexReader { conditions, .. })
             | PhysicalNode::IndexLookup(IndexLookup { conditions, .. }) => conditions.fallback.as_ref(),
             _ => None,
         };
+        // One request for all ranges shows whether they are as short as estimated.
+        let checks_estimate =
+            fallback.is_some() && ctx.may_switch && bounds.is_none() && ctx.demand.is_none();
+        let combines_ranges = (ctx.combines_ranges || checks_estimate)
+            && retention == Retention::RecordsAndGaps
+            && !desc
+            && clause.wait == LockWaitPolicy::Default
+            && ctx.statement.allows(FastPath::SpeculativeLocks);
         let may_choose = || {
             ctx.may_switch
                 && clause.wait != LockWaitPolicy::SkipLocked
@@ -519,8 +522,9 @@ impl LockingReader {
         if self.is_semi_consistent(index.as_deref()) {
             return Ok(());
         }
-        if fallback.keys_max < PAGE_ROWS_MAX {
-            self.first_page = self.try_lock_all(&txn, index, fallback.keys_max, rows_max).await?;
+        if fallback.keys_expected < PAGE_ROWS_MAX {
+            let keys_max = fallback.keys_max.min(PAGE_ROWS_MAX - 1);
+            self.first_page = self.try_lock_all(&txn, index, keys_max, rows_max).await?;
             if self.first_page.is_some() {
                 return Ok(());
             }
