@@ -205,9 +205,12 @@ fn node<'p>(
             let input = Box::new(node(input, &required.without_order_and_limit(), estimates)?.0);
             let rows = estimates.rows(logical);
             let document = resolve_columns(document, &input.schema)?;
+            // The order of a join's columns depends on its algorithm.
+            let extracted = &schema.columns[schema.len() - table.width()..];
+            let schema = Schema::new(input.schema.columns.iter().chain(extracted).cloned().collect());
             let table = Arc::clone(table);
             let node = PhysicalJsonTable { input, document, table, optional: *optional };
-            PhysicalPlan::new(PhysicalNode::JsonTable(node), schema.clone(), rows)
+            PhysicalPlan::new(PhysicalNode::JsonTable(node), schema, rows)
         }
         LogicalPlan::Window(window) => return window_node(window, required, estimates),
         LogicalPlan::Recursion(LogicalRecursion { number, seed, steps, distinct, limit, schema }) => {
