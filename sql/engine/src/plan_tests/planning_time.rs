@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::{explain, parse};
 use crate::test_context::context;
+use rutile_base::checkpoint::total_steps;
 use rutile_error::Error;
 use rutile_planner::binder::plan;
 
@@ -146,6 +147,30 @@ fn long_string_list() {
 fn predicate_does_not_double_in_each_derived_table() {
     let sql = nested("SELECT a FROM t", 50, |_, inner| format!("SELECT a + a AS a FROM ({inner}) d"));
     plan_within_timeout(vec![table("t"), format!("SELECT * FROM ({sql}) d WHERE a > 0")]);
+}
+
+#[test]
+fn work_for_a_select_list_grows_linearly_with_its_subqueries() {
+    let mut tables = Vec::new();
+    explain(&table("t"), &mut tables);
+    let shapes = [
+        "(SELECT b + # FROM t i WHERE i.id = t.a)",
+        "(SELECT SUM(b) + # FROM t i WHERE i.a = t.id)",
+        "EXISTS (SELECT 1 FROM t i WHERE i.a = t.id AND i.b > #)",
+        "(SELECT b FROM t i WHERE i.a > t.id + # ORDER BY i.a LIMIT 1)",
+    ];
+    for shape in shapes {
+        let steps = |count: usize| {
+            let items: Vec<String> =
+                (0..count).map(|number| shape.replace('#', &number.to_string())).collect();
+            let (statement, params) = parse(&format!("SELECT {} FROM t", items.join(", "))).expect("a query");
+            let before = total_steps();
+            plan(&statement, params, context(&tables).bind_context(&[])).expect("a plan");
+            total_steps() - before
+        };
+        let (few, many) = (steps(100), steps(400));
+        assert!(many < 5 * few, "{few} and {many} steps for {shape}");
+    }
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Builds the stream of batches for each physical plan node.
 
 pub mod aggregate;
+mod batched_calls;
+pub(crate) mod competition;
 pub(crate) mod cooperative;
 pub mod cte;
 pub(crate) mod demand;
@@ -112,7 +114,8 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
             let is_parallel = parallel::suits_expressions(exprs, input, ctx);
             let mut exprs = exprs.clone();
             let schema = plan.schema.arrow();
-            let rows = row_wise::precompute(open(input, ctx)?, &input.schema, &mut exprs, ctx);
+            let (rows, input_schema) = batched_calls::precompute(input, &mut exprs, ctx)?;
+            let rows = row_wise::precompute(rows, &input_schema, &mut exprs, ctx);
             let exprs: Arc<[Expr]> = exprs.into();
             if !is_parallel {
                 return Ok(filter::project_all(rows, exprs, schema, &ctx.eval));

@@ -78,6 +78,7 @@ pub(crate) struct OnDemandSubquery {
     kind: SubqueryKind,
     /// The parameter slots that receive the arguments of a call.
     slots: Vec<usize>,
+    is_batched: bool,
     results: ResultCache,
 }
 
@@ -85,12 +86,13 @@ pub(crate) struct OnDemandSubquery {
 pub(super) async fn prepare(subqueries: &[SubqueryPlan], mut ctx: ExecContext) -> Result<ExecContext> {
     let mut on_demand = HashMap::new();
     for SubqueryPlan { kind, plan, slot, timing } in subqueries {
-        if let SubqueryTiming::OnDemand { bindings } = timing {
+        if let SubqueryTiming::OnDemand { bindings, is_batched } = timing {
             let plan = Arc::clone(plan);
             let slots = bindings.iter().map(|(_, slot)| *slot).collect();
+            let results = ResultCache::default();
             on_demand.insert(
                 *slot,
-                OnDemandSubquery { plan, kind: *kind, slots, results: ResultCache::default() },
+                OnDemandSubquery { plan, kind: *kind, slots, is_batched: *is_batched, results },
             );
         }
     }
@@ -134,6 +136,12 @@ async fn run_ahead(subquery: &SubqueryPlan, ctx: &ExecContext) -> Result<Datum> 
 }
 
 impl ExecContext {
+    /// Returns the plan of the subquery that `call` calls, if its calls may be made in batches.
+    pub(super) fn batched_plan(&self, call: &Call) -> Option<&Arc<PhysicalPlan>> {
+        let subquery = self.on_demand.as_ref()?.get(&call.subquery_slot()?)?;
+        subquery.is_batched.then_some(&subquery.plan)
+    }
+
     /// Evaluates an expression for one row, and runs the subqueries that evaluation reaches.
     pub(crate) async fn eval_row(&self, eval: &EvalContext, expr: &Expr, row: &[Datum]) -> Result<Datum> {
         // A small expression has no checkpoint of its own, but a statement can have thousands for each row.
@@ -170,7 +178,7 @@ impl ExecContext {
             return programs.call(call, outer_values, &self.eval.warnings).await;
         }
         let subquery = call.subquery_slot().and_then(|slot| self.on_demand.as_ref()?.get(&slot));
-        let OnDemandSubquery { plan, kind, slots, results } =
+        let OnDemandSubquery { plan, kind, slots, results, .. } =
             subquery.ok_or_else(|| Error::internal("a called subquery has no plan"))?;
         if call.func.volatility < Volatility::Volatile {
             return results.get_or_run(plan, *kind, slots, outer_values, self).await;

@@ -21,6 +21,7 @@ use super::query::locking::LockableTable;
 use super::resolved_names::NameRecorder;
 use super::scope::{Clause, Scope, ScopeChain};
 use super::{BindContext, Binder, ExprScope};
+use crate::binder::query::subquery::PendingApply;
 use crate::plan::RoutineUse;
 use crate::plan::logical::LogicalPlan;
 use crate::plan::privileges::definer_access;
@@ -330,9 +331,7 @@ fn bind_merged(binder: &mut Binder<'_>, query: &ast::Query) -> Result<BoundView>
         });
         binder.uses.end_select_item(select, position);
     }
-    for apply in std::mem::take(&mut names.applies) {
-        plan = apply.attach_to(plan);
-    }
+    plan = PendingApply::attach_all(std::mem::take(&mut names.applies), plan);
     if !computed.is_empty() {
         plan = crate::plan::exprs::append_columns(plan, computed);
     }

@@ -47,7 +47,7 @@ const COMPARISON_COST: f64 = 0.3;
 /// Cost of starting to read one table in the inner plan of an Apply.
 const APPLY_START_COST: f64 = 300.0;
 /// Minimum number of rows per key for which stopping at the first match beats a batch of lookups.
-const FIRST_MATCH_ROWS_MIN: f64 = 100.0;
+pub const FIRST_MATCH_ROWS_MIN: f64 = 100.0;
 /// Factor within which the costs of two trees count as equal, so that their worst cases decide.
 const SIMILAR_COST_FACTOR: f64 = 1.05;
 /// Maximum number of operators in a plan whose cost is estimated in detail.

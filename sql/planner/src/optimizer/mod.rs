@@ -111,7 +111,7 @@ fn optimize_with(
     }
     let mut subqueries = Vec::with_capacity(bound.subqueries.len());
     for LogicalSubquery { kind, mut plan, slot, timing } in bound.subqueries {
-        if let SubqueryTiming::OnDemand { bindings } = &timing {
+        if let SubqueryTiming::OnDemand { bindings, .. } = &timing {
             bind_outer(&mut plan, bindings);
         }
         if kind == SubqueryKind::Exists {

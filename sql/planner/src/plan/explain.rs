@@ -91,6 +91,9 @@ pub fn describe(plan: &Plan, measure: RuntimeStatsFn<'_>, partitions: Partitions
     for subquery in &plan.subqueries {
         let kind = if subquery.kind == SubqueryKind::Exists { "exists" } else { "scalar" };
         let info = match subquery.timing {
+            super::SubqueryTiming::OnDemand { is_batched: true, .. } => {
+                format!("{kind}, in batches:{}", subquery.slot)
+            }
             super::SubqueryTiming::OnDemand { .. } => format!("{kind}, on demand:{}", subquery.slot),
             super::SubqueryTiming::Search(_) => format!("full-text search, param:{}", subquery.slot),
             _ => format!("{kind}, param:{}", subquery.slot),

@@ -68,7 +68,7 @@ pub fn rows(plan: &Plan, partitions: PartitionsFn<'_>) -> Vec<Vec<Datum>> {
     }
     for subquery in plan.written_subqueries() {
         let bindings = match &subquery.timing {
-            SubqueryTiming::OnDemand { bindings } => bindings.as_slice(),
+            SubqueryTiming::OnDemand { bindings, .. } => bindings.as_slice(),
             _ => &[],
         };
         builder.outer_values.extend(bindings.iter().map(|(_, slot)| (*slot, "func".to_owned())));

@@ -250,6 +250,9 @@ pub enum SubqueryTiming {
         /// For each outer value that a call passes: its column in the bound plan, and the parameter slot that
         /// replaces the column.
         bindings: Vec<(ColumnId, usize)>,
+        /// Whether the subquery may also run for rows whose evaluation does not reach the call, and its plan is
+        /// meant to be an index join of the outer values. A projection can then make all its calls at once.
+        is_batched: bool,
     },
     /// Like `Eager`, and the value is the string of a full-text search, which then runs.
     Search(Arc<FullTextSearch>),

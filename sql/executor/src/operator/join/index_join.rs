@@ -22,7 +22,7 @@ use crate::operator::demand::{self, Demand};
 use crate::operator::{ExecContext, RowStream, limit, parallel};
 
 /// Number of outer rows in the first lookup batch, unless fewer rows are wanted.
-const FIRST_OUTER_ROWS: usize = 1024;
+pub(crate) const FIRST_OUTER_ROWS: usize = 1024;
 /// Number of outer rows in the first lookup batch of a statement that may lock rows.
 const FIRST_LOCKING_OUTER_ROWS: usize = 64;
 /// Factor by which a join that discards rows reads more outer rows at first than it is estimated to need.
@@ -62,34 +62,12 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
         Some(rows) => outer_ctx.rows_wanted.unwrap_or(rows),
         None => FIRST_OUTER_ROWS,
     };
-    let spec = JoinSpec {
-        kind: node.kind,
-        left: &node.outer,
-        right: &node.inner,
-        on: &node.on,
-        null_equal: false,
-        filter: &node.filter,
-        probes_with_left: true,
-    };
     ctx.combines_ranges = false;
-    let adaptive = AdaptiveJoin::new(node.fallback.as_ref(), plan, &node.outer, &ctx);
-    let watched = |outer| match &adaptive {
-        Some(join) => join.watch(outer, &node.keys),
-        None => outer,
-    };
-    let mut lookups = Box::new(Lookups {
-        adaptive: adaptive.clone(),
-        kind: node.kind,
-        keys: node.keys.clone(),
-        inner: (*node.inner).clone(),
-        is_partitioned: has_partitions(&node.inner),
-        first_row_decides: tests_existence && joins_every_inner_row(node),
-        matcher: Matcher::new(&spec, plan.schema.arrow(), &ctx),
-        ctx: ctx.clone(),
-    });
+    let lookups = Box::new(Lookups::new(node, plan, &ctx));
     if suits_parallel_jobs(node, &ctx) {
         let schema = node.outer.schema.arrow();
-        return Ok(parallel::flat_map(watched(outer), INDEX_JOIN_OUTER_ROWS_MAX, &ctx, move |rows, ctx| {
+        let outer = lookups.watch(outer);
+        return Ok(parallel::flat_map(outer, INDEX_JOIN_OUTER_ROWS_MAX, &ctx, move |rows, ctx| {
             let mut lookups = lookups.clone();
             lookups.ctx = ctx.clone();
             let chunks = chunks(rows, Arc::clone(&schema), INDEX_JOIN_OUTER_ROWS_MAX, true, None);
@@ -97,8 +75,7 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
         }));
     }
     let first_rows = first_rows.clamp(1, FIRST_OUTER_ROWS);
-    let chunks = watched(chunks(outer, node.outer.schema.arrow(), first_rows, reads_ahead, outer_ctx.demand));
-    Ok(chunks.map(move |chunk| lookups.join(chunk?)).try_flatten().boxed())
+    Ok(lookups.join_all(chunks(outer, node.outer.schema.arrow(), first_rows, reads_ahead, outer_ctx.demand)))
 }
 
 /// Returns the number of outer rows that will probably yield `wanted` rows, if `ratio` outer rows are
@@ -221,7 +198,7 @@ fn joins_every_inner_row(node: &IndexJoin) -> bool {
 
 /// Regroups the outer rows into lookup batches. The batches start small and grow, because the query may need
 /// only a few rows. Unless `reads_ahead` is set, a batch ends with the outer batch that it starts in.
-fn chunks(
+pub(crate) fn chunks(
     outer: RowStream,
     schema: arrow::datatypes::SchemaRef,
     first_rows: usize,
@@ -261,9 +238,9 @@ fn chunks(
     .boxed()
 }
 
-/// The inner side of an index join.
+/// The inner side of an index join. Its copies share the state of the switch to a hash join.
 #[derive(Clone)]
-struct Lookups {
+pub(crate) struct Lookups {
     kind: JoinKind,
     keys: Vec<Expr>,
     /// A copy of the inner plan, whose keys are replaced for each batch.
@@ -277,6 +254,43 @@ struct Lookups {
 }
 
 impl Lookups {
+    /// Creates the state of one execution of `node`, which is the operator of `plan`.
+    pub(crate) fn new(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Lookups {
+        let spec = JoinSpec {
+            kind: node.kind,
+            left: &node.outer,
+            right: &node.inner,
+            on: &node.on,
+            null_equal: false,
+            filter: &node.filter,
+            probes_with_left: true,
+        };
+        let tests_existence = !matches!(node.kind, JoinKind::Inner | JoinKind::Left);
+        Lookups {
+            adaptive: AdaptiveJoin::new(node.fallback.as_ref(), plan, &node.outer, ctx),
+            kind: node.kind,
+            keys: node.keys.clone(),
+            inner: (*node.inner).clone(),
+            is_partitioned: has_partitions(&node.inner),
+            first_row_decides: tests_existence && joins_every_inner_row(node),
+            matcher: Matcher::new(&spec, plan.schema.arrow(), ctx),
+            ctx: ctx.clone(),
+        }
+    }
+
+    /// Joins batches of outer rows, one after the other.
+    pub(crate) fn join_all(mut self: Box<Self>, chunks: RowStream) -> RowStream {
+        self.watch(chunks).map(move |chunk| self.join(chunk?)).try_flatten().boxed()
+    }
+
+    /// Passes the outer rows on, and counts the cost of their lookups.
+    fn watch(&self, outer: RowStream) -> RowStream {
+        match &self.adaptive {
+            Some(join) => join.watch(outer, &self.keys),
+            None => outer,
+        }
+    }
+
     /// Joins a batch of outer rows. If the batch has a single row, its inner rows are streamed, so that
     /// reading them can stop early.
     fn join(&mut self, chunk: RecordBatch) -> Result<RowStream> {

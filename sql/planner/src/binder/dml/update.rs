@@ -14,6 +14,7 @@ use crate::binder::default::bind_default;
 use crate::binder::mode::ScanPurpose;
 use crate::binder::query::from::BoundFrom;
 use crate::binder::query::locking::for_each_scan;
+use crate::binder::query::subquery::PendingApply;
 use crate::binder::query::with_limit;
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{Binder, ExprScope};
@@ -111,9 +112,7 @@ pub(in crate::binder) fn bind_update(
     {
         binder.view_targets.check_view_key(binder.ctx, &source, *target, "UPDATE")?;
     }
-    for apply in std::mem::take(&mut names.applies) {
-        source.plan = apply.attach_to(source.plan);
-    }
+    source.plan = PendingApply::attach_all(std::mem::take(&mut names.applies), source.plan);
     sort_and_limit(binder, &mut source, &update.order_by, update.limit.as_ref())?;
     let mut used: Vec<ColumnId> = Vec::new();
     for assignment in &assignments {

@@ -99,7 +99,7 @@ pub(super) fn bind_stored_function(
         binder.subqueries.computed_once(
             &mut binder.ids,
             value,
-            SubqueryTiming::OnDemand { bindings: Vec::new() },
+            SubqueryTiming::OnDemand { bindings: Vec::new(), is_batched: false },
         )
     } else {
         value

@@ -89,9 +89,7 @@ impl<'b> BlockPlanner<'b> {
                 argument_subqueries.contains(&apply.output.id) || group_columns.contains(&apply.output.id)
             });
             applies = after;
-            for apply in before {
-                plan = apply.attach_to(plan);
-            }
+            plan = PendingApply::attach_all(before, plan);
             let groupings = aggregates.groupings.clone();
             let keys = group.clone();
             let above = ClausesAboveGrouping {
@@ -133,13 +131,9 @@ impl<'b> BlockPlanner<'b> {
             free.iter().flat_map(Expr::columns).any(|id| windows.computes(id))
         };
         let (after, before): (Vec<_>, Vec<_>) = applies.into_iter().partition(depends_on_windows);
-        for apply in before {
-            plan = apply.attach_to(plan);
-        }
+        plan = PendingApply::attach_all(before, plan);
         plan = add_windows(self.ids, with_filter(plan, having), windows.used);
-        for apply in after {
-            plan = apply.attach_to(plan);
-        }
+        plan = PendingApply::attach_all(after, plan);
         self.project_and_sort(plan, items, order, distinct, limit)
     }
 

@@ -3,6 +3,8 @@
 //! Each subquery is bound once, and its outer references remain column references. `subquery_timing` decides
 //! whether its value is a parameter, the output of an `Apply` or the result of a call.
 
+use std::collections::HashSet;
+
 use rutile_error::{Error, Result};
 use rutile_expr::Expr;
 use rutile_parser::ast;
@@ -12,7 +14,7 @@ use super::quantified::COPIED_NODES_MAX;
 use super::subquery_timing::SubqueryPlanner;
 use crate::binder::mode::ScanPurpose;
 use crate::binder::{Binder, ExprScope};
-use crate::plan::exprs::{column_expr, count_nodes};
+use crate::plan::exprs::{append_columns, column_expr, column_id, count_nodes, free_columns, varies};
 use crate::plan::logical::{LogicalApply, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind};
@@ -26,6 +28,36 @@ pub(crate) struct PendingApply {
 }
 
 impl PendingApply {
+    /// Adds subqueries on top of `plan`. One projection makes all those that are only calls, so that their
+    /// number does not affect the depth of the plan.
+    pub fn attach_all(applies: Vec<PendingApply>, mut plan: LogicalPlan) -> LogicalPlan {
+        let mut calls: Vec<(Expr, OutputColumn)> = Vec::new();
+        let mut call_outputs = HashSet::new();
+        for apply in applies {
+            let reads_call = |column: &Expr| column_id(column).is_some_and(|id| call_outputs.contains(&id));
+            if !calls.is_empty() && free_columns(&apply.plan).iter().any(reads_call) {
+                plan = append_columns(plan, std::mem::take(&mut calls));
+                call_outputs.clear();
+            }
+            if let Some(call) = apply.call() {
+                call_outputs.insert(apply.output.id);
+                calls.push((call.clone(), apply.output));
+            } else {
+                plan = apply.attach_to(plan);
+            }
+        }
+        if calls.is_empty() { plan } else { append_columns(plan, calls) }
+    }
+
+    /// Returns the call of another subquery, if this one consists of nothing else.
+    pub fn call(&self) -> Option<&Expr> {
+        let LogicalPlan::Values { rows, .. } = &self.plan else { return None };
+        let [row] = rows.as_slice() else { return None };
+        let [value @ Expr::Call(call)] = row.as_slice() else { return None };
+        let is_call = self.kind == SubqueryKind::Scalar && call.subquery_slot().is_some() && !varies(value);
+        is_call.then_some(value)
+    }
+
     /// Adds the subquery as an Apply node on top of `plan`.
     pub fn attach_to(self, plan: LogicalPlan) -> LogicalPlan {
         let columns = plan.schema().columns.iter().cloned().chain([self.output]).collect();

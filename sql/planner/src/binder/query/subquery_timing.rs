@@ -1,13 +1,14 @@
 //! Decides when a subquery in an expression runs.
 //!
 //! MySQL runs a subquery when evaluation reaches it. Running it earlier is much faster where that enables a
-//! join, an index range or pushdown, but it must not be observable. A subquery takes one of three forms:
+//! join, an index range or pushdown, but it must not be observable. A subquery takes one of these forms:
 //!
 //! | Form | Used for | Runs |
 //! |---|---|---|
 //! | Parameter | Uncorrelated subqueries | Before the statement; its error is raised when the value is read |
 //! | Apply | Correlated subqueries | For every input row, usually as a join |
 //! | Call | Volatile subqueries, and those in a branch that may not be taken | When evaluation reaches the call |
+//! | Batched call | The later correlated subqueries of a long select list | For every input row, as an index join |
 //!
 //! As in MySQL, stored functions do not make an uncorrelated subquery volatile. Such a subquery is a call
 //! whose result is kept.
@@ -33,19 +34,22 @@ use crate::binder::routines::Routines;
 use crate::binder::scope::Clause;
 use crate::binder::{Binder, ExprScope};
 use crate::context::BindContext;
+use crate::optimizer::rules::batched_calls::as_index_join;
 use crate::optimizer::rules::decorrelate::can_become_join;
 use crate::plan::exprs::{
     any_expr, children, column_expr, for_all_exprs_mut, for_each_expr, free_columns, is_volatile,
     is_volatile_by_itself, locks_rows, values_may_raise, varies,
 };
 use crate::plan::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalSubquery};
-use crate::plan::schema::ColumnId;
+use crate::plan::schema::{ColumnId, Schema};
 use crate::plan::{SubqueryKind, SubqueryTiming};
 
 /// Row count above which a table is too large to scan once per outer row.
 const RESCANNED_ROWS_MAX: f64 = 5_000.0;
-/// Number of Apply nodes in one clause. Each passes on the values of all earlier ones, so their planning time
-/// grows with the square of their number. Further subqueries are calls.
+/// Number of subqueries of a select list that become Apply nodes before calls are preferred. Each node passes
+/// on the values of all earlier ones, so their planning time grows with the square of their number.
+const PREFERRED_APPLIES_MAX: usize = 8;
+/// Number of Apply nodes in one clause. Further subqueries are calls, even if they then run row by row.
 const APPLIES_MAX: usize = 256;
 
 /// Turns the bound plan of a subquery into an expression. It binds no syntax, so it does not recurse into the
@@ -65,7 +69,7 @@ impl SubqueryPlanner<'_> {
     pub fn subquery_value(
         &mut self,
         mut plan: LogicalPlan,
-        kind: SubqueryKind,
+        mut kind: SubqueryKind,
         names: &mut ExprScope<'_>,
     ) -> Expr {
         let (ty, coercibility) = match kind {
@@ -80,15 +84,28 @@ impl SubqueryPlanner<'_> {
         let is_correlated = !outer_ids.is_empty();
         let volatile = self.subqueries.has_volatile_alias(&outer_columns)
             || (is_volatile(&plan) && self.runs_each_time(&plan, kind, is_correlated, names));
-        let on_demand = volatile || self.must_run_on_demand(&plan, kind, &outer_ids, names);
+        let mut on_demand = volatile || self.must_run_on_demand(&plan, kind, &outer_ids, names);
+        // Whether the subquery becomes a call that is made for every row, like an Apply.
+        let mut is_called_early = false;
+        let mut is_batched = false;
         if !on_demand && is_correlated {
-            let mut output = self.ids.output("", ty);
-            if output.ty.has_charset() {
-                output.coercibility = coercibility;
+            let is_in_long_list =
+                names.clause == Clause::FieldList && names.applies.len() >= PREFERRED_APPLIES_MAX;
+            if is_in_long_list && !locks_rows(&plan) {
+                let new_id = &mut || self.ids.new_column();
+                if let Some(join) = as_index_join(&plan, kind, &ty, &outer_columns, self.ctx.eval, new_id) {
+                    plan = join;
+                    kind = SubqueryKind::Scalar;
+                    is_batched = true;
+                }
+                // An Apply that cannot become a join runs row by row as well.
+                is_called_early = is_batched || !can_become_join(&plan, kind);
             }
-            let expr = column_expr(&output);
-            names.applies.push(PendingApply { plan, kind, output });
-            return expr;
+            on_demand = is_called_early
+                || names.applies.iter().filter(|apply| apply.call().is_none()).count() >= APPLIES_MAX;
+            if !on_demand {
+                return self.add_apply(plan, kind, ty, coercibility, names);
+            }
         }
         let slot = self.ids.new_slot();
         if !on_demand {
@@ -102,13 +119,33 @@ impl SubqueryPlanner<'_> {
         let outer_values =
             outer_columns.into_iter().map(|column| self.subqueries.resolve_alias(column)).collect();
         let bindings = outer_ids.into_iter().map(|id| (id, self.ids.new_slot())).collect();
-        self.subqueries.push(LogicalSubquery {
-            kind,
-            plan,
-            slot,
-            timing: SubqueryTiming::OnDemand { bindings },
-        });
-        subquery::call(slot, outer_values, ty, coercibility, volatile)
+        let timing = SubqueryTiming::OnDemand { bindings, is_batched };
+        self.subqueries.push(LogicalSubquery { kind, plan, slot, timing });
+        let call = subquery::call(slot, outer_values, ty.clone(), coercibility, volatile);
+        if !is_called_early {
+            return call;
+        }
+        let schema = Schema::new(vec![self.ids.output("", ty.clone())]);
+        let plan = LogicalPlan::Values { rows: vec![vec![call]], schema };
+        self.add_apply(plan, SubqueryKind::Scalar, ty, coercibility, names)
+    }
+
+    /// Has a subquery run for every row of the clause's input, and returns the column of its values.
+    fn add_apply(
+        &mut self,
+        plan: LogicalPlan,
+        kind: SubqueryKind,
+        ty: FieldType,
+        coercibility: Coercibility,
+        names: &mut ExprScope<'_>,
+    ) -> Expr {
+        let mut output = self.ids.output("", ty);
+        if output.ty.has_charset() {
+            output.coercibility = coercibility;
+        }
+        let column = column_expr(&output);
+        names.applies.push(PendingApply { plan, kind, output });
+        column
     }
 
     /// Returns whether a subquery that is not volatile must still wait until evaluation reaches it.
@@ -130,7 +167,7 @@ impl SubqueryPlanner<'_> {
             return names.in_branch && in_outermost_select_list;
         }
         let reads_assigned_column = outer_ids.iter().any(|id| names.assigned_columns.contains(id));
-        if !names.has_input || reads_assigned_column || names.applies.len() >= APPLIES_MAX {
+        if !names.has_input || reads_assigned_column {
             return true;
         }
         let may_run_early = || can_become_join(plan, kind) && (!may_raise(plan) || reads_large_table(plan));

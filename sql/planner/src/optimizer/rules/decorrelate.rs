@@ -24,12 +24,13 @@ use super::push_down::{apply_schema, join_schema, push_down};
 use super::push_topn::rows_needed;
 use crate::optimizer::cardinality::{Estimates, equated_columns};
 use crate::optimizer::demand::{Demand, input_demand};
-use crate::optimizer::join_order::{plan_cost, run_cost, start_cost};
+use crate::optimizer::index_join::find_lookup;
+use crate::optimizer::join_order::{FIRST_MATCH_ROWS_MIN, plan_cost, run_cost, start_cost};
 use crate::optimizer::locking;
 use crate::optimizer::nested_loop::{may_hash_instead, project};
 use crate::plan::exprs::{
-    bind_outer, children, children_mut, column_expr, first_row, for_each_expr, free_columns, is_volatile,
-    is_volatile_by_itself, locks_rows, replace,
+    bind_outer, children, children_mut, column_expr, count_nodes, first_row, for_each_expr, free_columns,
+    is_volatile, is_volatile_by_itself, locks_rows, replace,
 };
 use crate::plan::logical::{
     JoinKind, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan, SubqueryJoin,
@@ -177,15 +178,11 @@ impl Decorrelate<'_> {
             }
         };
         let outer = apply.outer.schema();
-        let inner = &*apply.inner;
-        let join = match kind {
-            SubqueryKind::Exists if is_volatile_by_itself(inner) => None,
-            SubqueryKind::Exists => mark_join(outer, inner.clone()),
-            SubqueryKind::Scalar if is_volatile(inner) => None,
-            SubqueryKind::Scalar => self
-                .aggregate_join(outer, inner.clone(), &output)
-                .or_else(|| unique_key_join(outer, inner.clone())),
+        let mut new_id = || {
+            self.next_id += 1;
+            self.next_id - 1
         };
+        let join = subquery_join(outer, &apply.inner, kind, &output.ty, self.eval, &mut new_id);
         let Some(join) = join else {
             self.last_outer = outer_rows;
             return self.keep_apply(apply, Some(output));
@@ -197,7 +194,7 @@ impl Decorrelate<'_> {
         let outer_rows = outer_rows.unwrap_or_else(|| self.estimate_outer(&apply.outer));
         let earlier_subqueries = outer_rows.earlier_subqueries;
         self.last_outer = Some(OuterRows { earlier_subqueries: earlier_subqueries + 1, ..outer_rows });
-        if !self.is_apply_cheaper(&apply, outer_rows, demand) {
+        if self.is_batch_of_joins(outer, &join) || !self.is_apply_cheaper(&apply, outer_rows, demand) {
             let mut plan = append_value(*apply.outer, join, output);
             if earlier_subqueries >= REORDERED_SUBQUERIES_MAX {
                 keep_in_place(&mut plan);
@@ -206,59 +203,6 @@ impl Decorrelate<'_> {
         }
         let fallback = as_fallback(outer, join);
         self.keep_apply(LogicalApply { fallback, ..apply }, Some(output))
-    }
-
-    /// Rewrites a scalar aggregate subquery to a left join with an aggregate grouped by the correlated keys.
-    fn aggregate_join(
-        &mut self,
-        outer: &SchemaRef,
-        inner: LogicalPlan,
-        output: &OutputColumn,
-    ) -> Option<SubqueryJoin> {
-        let ScalarAggregate { value, having, aggregate } = match_scalar_aggregate(inner)?;
-        let (input, conditions) = pull_up(*aggregate.input, true);
-        let is_local = |expr: &Expr| expr.columns().iter().all(|id| input.schema().contains(*id));
-        let is_local_call = |call: &crate::plan::logical::BoundAggregateCall| {
-            call.args.iter().all(is_local) && call.order_by.iter().all(|key| is_local(&key.expr))
-        };
-        if conditions.is_empty()
-            || !is_uncorrelated(&input, outer)
-            || !aggregate.calls.iter().all(is_local_call)
-        {
-            return None;
-        }
-        let mut group = Vec::new();
-        let mut columns = Vec::new();
-        let mut filter = Vec::new();
-        for mut condition in conditions {
-            let key = groupable_key(&condition, &input)?;
-            let column = OutputColumn::computed(self.next_id, "", key.field_type().clone());
-            self.next_id += 1;
-            replace(&mut condition, std::slice::from_ref(&key), std::slice::from_ref(&column));
-            filter.push(condition);
-            group.push(key);
-            columns.push(column);
-        }
-        let mut value = with_empty_defaults(value, &aggregate.calls, self.eval)?;
-        let having =
-            having.into_iter().map(|condition| with_empty_defaults(condition, &aggregate.calls, self.eval));
-        let having: Vec<Expr> = having.collect::<Option<_>>()?;
-        if !having.is_empty() {
-            let condition = registry::connect(self.eval, "and", having).ok()?;
-            value = registry::case(self.eval, None, vec![(condition, value)], Some(Expr::null())).ok()?;
-        }
-        if value.field_type().arrow() != output.ty.arrow() {
-            return None;
-        }
-        columns.extend(aggregate.calls.iter().map(|call| call.output.clone()));
-        let right = LogicalAggregate {
-            input: Box::new(input),
-            group,
-            calls: aggregate.calls,
-            schema: Schema::new(columns),
-        };
-        let right = LogicalPlan::Aggregate(right);
-        Some(SubqueryJoin { kind: JoinKind::Left, right, conditions: filter, value: Some(value) })
     }
 
     /// Keeps a subquery as an Apply that runs per row, replacing its outer columns by parameters.
@@ -288,6 +232,19 @@ impl Decorrelate<'_> {
             earlier_subqueries: 0,
             are_few: locking::joins::has_few_rows(&outer),
         }
+    }
+
+    /// Returns whether a subquery has several tables, and an index join finds its few rows for any number of
+    /// `outer` rows with as many requests as one run would take.
+    fn is_batch_of_joins(&self, outer: &Schema, join: &SubqueryJoin) -> bool {
+        if reads_one_table(&join.right)
+            || locks_rows(&join.right)
+            || count_nodes(&join.right) > BATCHED_OPERATORS_MAX
+        {
+            return false;
+        }
+        let inner = push_down(join.right.clone(), self.eval);
+        find_lookup(outer, &inner, &join.conditions).is_some_and(|lookup| lookup.rows <= FIRST_MATCH_ROWS_MIN)
     }
 
     /// Returns whether running the subquery for each outer row is cheaper than a join. With a `demand`, only
@@ -325,6 +282,74 @@ impl Decorrelate<'_> {
     }
 }
 
+/// Returns a subquery as a join with rows that have the columns of `outer`, if it has such a form.
+pub(super) fn subquery_join(
+    outer: &SchemaRef,
+    inner: &LogicalPlan,
+    kind: SubqueryKind,
+    result_type: &FieldType,
+    eval: &EvalContext,
+    new_id: &mut dyn FnMut() -> ColumnId,
+) -> Option<SubqueryJoin> {
+    match kind {
+        SubqueryKind::Exists if is_volatile_by_itself(inner) => None,
+        SubqueryKind::Exists => mark_join(outer, inner.clone()),
+        SubqueryKind::Scalar if is_volatile(inner) => None,
+        SubqueryKind::Scalar => aggregate_join(outer, inner.clone(), result_type, eval, new_id)
+            .or_else(|| unique_key_join(outer, inner.clone())),
+    }
+}
+
+/// Rewrites a scalar aggregate subquery to a left join with an aggregate grouped by the correlated keys.
+fn aggregate_join(
+    outer: &SchemaRef,
+    inner: LogicalPlan,
+    result_type: &FieldType,
+    eval: &EvalContext,
+    new_id: &mut dyn FnMut() -> ColumnId,
+) -> Option<SubqueryJoin> {
+    let ScalarAggregate { value, having, aggregate } = match_scalar_aggregate(inner)?;
+    let (input, conditions) = pull_up(*aggregate.input, true);
+    let is_local = |expr: &Expr| expr.columns().iter().all(|id| input.schema().contains(*id));
+    let is_local_call = |call: &crate::plan::logical::BoundAggregateCall| {
+        call.args.iter().all(is_local) && call.order_by.iter().all(|key| is_local(&key.expr))
+    };
+    if conditions.is_empty() || !is_uncorrelated(&input, outer) || !aggregate.calls.iter().all(is_local_call)
+    {
+        return None;
+    }
+    let mut group = Vec::new();
+    let mut columns = Vec::new();
+    let mut filter = Vec::new();
+    for mut condition in conditions {
+        let key = groupable_key(&condition, &input)?;
+        let column = OutputColumn::computed(new_id(), "", key.field_type().clone());
+        replace(&mut condition, std::slice::from_ref(&key), std::slice::from_ref(&column));
+        filter.push(condition);
+        group.push(key);
+        columns.push(column);
+    }
+    let mut value = with_empty_defaults(value, &aggregate.calls, eval)?;
+    let having = having.into_iter().map(|condition| with_empty_defaults(condition, &aggregate.calls, eval));
+    let having: Vec<Expr> = having.collect::<Option<_>>()?;
+    if !having.is_empty() {
+        let condition = registry::connect(eval, "and", having).ok()?;
+        value = registry::case(eval, None, vec![(condition, value)], Some(Expr::null())).ok()?;
+    }
+    if value.field_type().arrow() != result_type.arrow() {
+        return None;
+    }
+    columns.extend(aggregate.calls.iter().map(|call| call.output.clone()));
+    let right = LogicalAggregate {
+        input: Box::new(input),
+        group,
+        calls: aggregate.calls,
+        schema: Schema::new(columns),
+    };
+    let right = LogicalPlan::Aggregate(right);
+    Some(SubqueryJoin { kind: JoinKind::Left, right, conditions: filter, value: Some(value) })
+}
+
 /// Returns whether a correlated subquery has a form that this rule rewrites to a join. Such a subquery never
 /// returns more than one value.
 pub fn can_become_join(inner: &LogicalPlan, kind: SubqueryKind) -> bool {
@@ -352,6 +377,9 @@ fn matches_unique_key(inner: &LogicalPlan, conditions: &[Expr]) -> bool {
 
 /// Maximum number of outer rows for which a single-table subquery is preferably run per row.
 const APPLY_OUTER_ROWS_MAX: f64 = 2.0;
+
+/// Maximum number of operators in a subquery that is examined for an index join.
+const BATCHED_OPERATORS_MAX: usize = 32;
 
 fn reads_one_table(plan: &LogicalPlan) -> bool {
     match children(plan).as_slice() {
@@ -558,7 +586,7 @@ fn unique_key_join(outer: &SchemaRef, inner: LogicalPlan) -> Option<SubqueryJoin
 }
 
 /// Returns the rows of `outer`, each with the value of a subquery as the column `output`.
-fn append_value(outer: LogicalPlan, subquery: SubqueryJoin, output: OutputColumn) -> LogicalPlan {
+pub(super) fn append_value(outer: LogicalPlan, subquery: SubqueryJoin, output: OutputColumn) -> LogicalPlan {
     let SubqueryJoin { kind, right, conditions: filter, value } = subquery;
     let outer_schema = Arc::clone(outer.schema());
     let schema = Schema::new(outer_schema.columns.iter().cloned().chain([output]).collect());

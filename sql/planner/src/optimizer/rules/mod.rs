@@ -1,5 +1,6 @@
 //! Rewrite rules for logical plans, one per file.
 
+pub mod batched_calls;
 pub mod ctes;
 pub mod decorrelate;
 pub mod drop_distinct;

@@ -8,7 +8,7 @@ use rutile_expr::Expr;
 
 use crate::optimizer::demand::map_order;
 use crate::plan::ApplyKind;
-use crate::plan::exprs::{children_mut, column_expr, locks_rows};
+use crate::plan::exprs::{children_mut, column_expr, locks_rows, varies};
 use crate::plan::logical::{JoinKind, LimitClause, LogicalPlan, SortKey};
 
 /// Applies the rule to a whole tree.
@@ -44,7 +44,11 @@ fn push_into(plan: &mut LogicalPlan, keys: Option<&[SortKey]>, rows: &LimitClaus
         }
         LogicalPlan::Project { input, exprs, schema } => {
             let input_keys = keys.map(|keys| map_order(keys, schema, |position| exprs.get(position)));
+            let calls_subqueries = exprs.iter().any(Expr::runs_subquery) && !exprs.iter().any(varies);
             match input_keys {
+                Some(Some(keys)) if calls_subqueries && !locks_rows(input) => {
+                    add_topn(input, Some(keys), rows)
+                }
                 None => push_into(input, None, rows),
                 Some(Some(keys)) => push_into(input, Some(&keys), rows),
                 Some(None) => {}
