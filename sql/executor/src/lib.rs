@@ -37,7 +37,7 @@ use std::sync::Arc;
 use self::dml::{delete, insert, update};
 use self::operator::scan::point_get;
 use self::operator::small_input::{self, Buffered};
-use self::operator::{ExecContext, cooperative, explain, limit, prepare};
+use self::operator::{ExecContext, competition, cooperative, explain, limit, prepare};
 use crate::context::{Output, ResultRows, StatementContext};
 use futures::future::BoxFuture;
 use rutile_base::future::boxed;
@@ -76,7 +76,7 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                     None if plan.properties.locks_rows => {
                         operator::open(query, &ctx.combining_ranges(query))?
                     }
-                    None => operator::open(query, &ctx)?,
+                    None => competition::open(query, plan.rivals.as_ref(), &ctx)?,
                 };
                 if plan.properties.locks_rows {
                     // As in MySQL, a failed lock request is reported instead of a small result, not after its

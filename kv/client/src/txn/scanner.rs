@@ -153,6 +153,11 @@ impl TxnScanner {
         TxnScanner { page_size: pairs.clamp(1, PAGE_SIZE_MAX), ..self }
     }
 
+    /// Reduces the next page to at most `pairs` pairs. Later pages grow from that size.
+    pub fn shorten_next_page(&mut self, pairs: usize) {
+        self.page_size = self.page_size.min(pairs.max(1));
+    }
+
     /// Asks the stores to send the rows of the scanned index entries along with them, or no longer to do so.
     /// See [`TxnScanner::take_rows`].
     pub fn set_row_lookup(&mut self, lookup: Option<RowLookup>) {

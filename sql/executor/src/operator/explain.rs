@@ -195,7 +195,7 @@ async fn analyze(explain: &ExplainPlan, ctx: ExecContext) -> Result<Arc<Profile>
     let PlanBody::Query(query) = &plan.body else {
         return Err(rutile_error::Error::not_supported("EXPLAIN ANALYZE of a statement that changes rows"));
     };
-    let mut rows = operator::open(query, &ctx)?;
+    let mut rows = operator::competition::open(query, plan.rivals.as_ref(), &ctx)?;
     while let Some(batch) = rows.next().await {
         batch?;
     }

@@ -29,7 +29,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use rutile_client::ReadView;
 use rutile_error::Result;
-use rutile_expr::{EvalContext, Expr};
+use rutile_expr::{EvalContext, Expr, Warnings};
 use rutile_operators::adapter;
 use rutile_planner::context::FastPath;
 use rutile_planner::plan::exprs::column_id;
@@ -211,6 +211,8 @@ pub struct ExecContext {
     combines_ranges: bool,
     /// Whether nested loops and readers may switch to their fallbacks.
     may_switch: bool,
+    /// Limits the rows that the scans examine, while the plan competes with others.
+    turn: Option<Arc<competition::Turn>>,
 }
 
 /// The resources that the operators of one execution share. They are released with the last operator.
@@ -245,6 +247,7 @@ impl ExecContext {
             offset: None,
             combines_ranges: false,
             may_switch: false,
+            turn: None,
         }
     }
 
@@ -276,6 +279,18 @@ impl ExecContext {
             Some(as_of) => Ok(self.statement.client.snapshot(Timestamp(as_of.ts)).into()),
             None => self.statement.txn.read_view().await,
         }
+    }
+
+    /// Returns a context for work that may be discarded, and the warnings of that work.
+    fn with_private_warnings(&self) -> (ExecContext, Arc<Warnings>) {
+        let warnings = Arc::new(Warnings::default());
+        let eval = EvalContext {
+            warnings: Arc::clone(&warnings),
+            params: self.eval.params.clone(),
+            on_bad_value: self.eval.on_bad_value,
+            ..self.eval.for_folding()
+        };
+        (ExecContext { eval: Arc::new(eval), ..self.clone() }, warnings)
     }
 
     /// Records for EXPLAIN ANALYZE that a node has switched to the `method`.

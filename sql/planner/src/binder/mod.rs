@@ -178,6 +178,7 @@ fn plan_statement(
     let params = ctx.param_types.to_vec();
     Ok(Plan {
         body,
+        rivals: None,
         ctes: Vec::new(),
         found_rows_limit: None,
         subqueries: Vec::new(),

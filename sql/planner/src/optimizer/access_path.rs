@@ -15,7 +15,7 @@ use super::locking;
 use super::ranges::{KeyColumn, KeyMatch, lookup_value, match_key};
 use super::rules::factor_or::split_or;
 use super::rules::push_down::split_and;
-use crate::plan::logical::{LogicalScan, SortKey};
+use crate::plan::logical::{AssumedFilters, LogicalScan, SortKey};
 use crate::plan::physical::{KeyRead, PointKey};
 use crate::plan::range::{AccessConditions, RangeExpr, RangeOp};
 use crate::plan::schema::{ColumnId, Schema};
@@ -149,7 +149,9 @@ fn rows_read(scan: &LogicalScan, path: &AccessPath, wanted: f64, matching: f64) 
     if expected >= path.rows || !path.merged_reads.is_empty() {
         return path.rows;
     }
-    if used.len() == scan.filters.len() && rows_per_match < 2.0 {
+    if (used.len() == scan.filters.len() && rows_per_match < 2.0)
+        || scan.assumed == AssumedFilters::Unselective
+    {
         return expected;
     }
     let part = path.index.as_ref().and_then(|index| index.columns.get(*points));
@@ -411,11 +413,14 @@ pub fn may_switch(scan: &LogicalScan, path: &AccessPath) -> bool {
         && scan.hints.is_empty()
 }
 
-/// Returns the shortest path that provides `order`.
-pub fn ordered_path(scan: &LogicalScan, order: &[SortKey]) -> Option<AccessPath> {
-    let by_index = usable_indexes(scan).filter_map(|index| index_path(scan, index, order));
-    let paths = std::iter::once(table_path(scan, order)).chain(by_index);
-    paths.filter(|path| path.ordered).min_by(|a, b| a.rows.total_cmp(&b.rows))
+/// Estimates the rows in the shortest ranges that the filters put on any key, if there are such ranges.
+pub fn shortest_ranges(scan: &LogicalScan) -> Option<f64> {
+    let rows = range_keys(scan).filter_map(|(index, columns)| {
+        let key_match = match_key(&columns, &scan.filters);
+        (finds_all_rows(&columns, &key_match) && !key_match.used.is_empty())
+            .then(|| estimate_range_rows(scan, index.as_deref(), &columns, &key_match, &scan.filters))
+    });
+    rows.min_by(f64::total_cmp)
 }
 
 /// Returns the keys whose ranges use a filter that those of `path` do not, the most selective first.
@@ -477,7 +482,8 @@ fn estimate_range_rows(
     let matched = &columns[..length];
     let offset_of = |id| scan.offset_of(id).filter(|_| matched.iter().any(|column| column.id == Some(id)));
     let estimator = Estimator::new(&scan.stats, &scan.table, &offset_of, &scan.eval);
-    let rows = table_rows * estimator.range_fraction(key_match.used.iter().map(|i| &filters[*i]));
+    let fraction = estimator.range_fraction(key_match.used.iter().map(|i| &filters[*i]));
+    let rows = table_rows * scan.assumed_fraction(fraction);
     let least = match index.or_else(|| scan.table.primary().map(|primary| &**primary)) {
         // A range on a prefix index holds all values with the same prefix.
         Some(key) if matched.last().is_some_and(|column| column.prefix) => {

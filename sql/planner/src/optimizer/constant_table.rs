@@ -89,7 +89,7 @@ pub fn extract(
     loops: &mut NestedLoops<'_>,
 ) -> Option<ConstantRow> {
     let row = remove(plan, order, loops)?;
-    *plan = push_down(propagate(std::mem::replace(plan, LogicalPlan::dual())), loops.eval());
+    *plan = push_down(propagate(std::mem::replace(plan, LogicalPlan::dual()), loops.eval()), loops.eval());
     Some(row)
 }
 

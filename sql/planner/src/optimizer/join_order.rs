@@ -29,7 +29,7 @@ use super::nested_loop::{NestedLoops, Probe, needs_first_match, outer_columns};
 use super::{access_path, constant_table};
 use crate::optimizer::rules::push_down::join_schema;
 use crate::plan::exprs::{self, children, children_mut, locks_rows, with_filter};
-use crate::plan::logical::{JoinKind, LogicalJoin, LogicalPlan};
+use crate::plan::logical::{AssumedFilters, JoinKind, LogicalJoin, LogicalPlan};
 use crate::plan::schema::{ColumnId, Schema};
 
 /// Maximum number of nodes for an exhaustive search, which visits at most 3^12 / 2 pairs of sets.
@@ -412,6 +412,13 @@ impl<'g> Search<'g> {
         let count = self.graph.nodes.len();
         let all_nodes = all_nodes(self.graph);
         let mut trees = if count <= EXACT_MAX { self.exact(all_nodes) } else { self.greedy() };
+        let is_start = |node: &JoinNode| node.kind == JoinKind::Inner && is_assumed_selective(&node.plan);
+        if let Some(driver) = self.graph.nodes.iter().position(is_start)
+            && let Some(steps) = self.pipeline(driver, self.costs[driver], 1.0)
+        {
+            trees.extend(steps);
+            return trees;
+        }
         let Some(demand) = demand else { return trees };
         let Some(best) = trees.get(&all_nodes) else { return trees };
         let mut best_cost = best.cost + if demand.order.is_empty() { 0.0 } else { best.rows * SORT_COST };
@@ -783,6 +790,14 @@ impl<'g> Search<'g> {
             self.estimates.equi_join_selectivity(&self.graph.nodes[*owner].plan, plan, pairs)
         });
         parts.product()
+    }
+}
+
+/// Returns whether a plan has the table at which a rival plan must start.
+fn is_assumed_selective(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Scan(scan) => matches!(scan.assumed, AssumedFilters::Selective { .. }),
+        _ => children(plan).into_iter().any(is_assumed_selective),
     }
 }
 

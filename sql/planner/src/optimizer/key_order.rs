@@ -105,7 +105,7 @@ fn keep_order(plan: &mut PhysicalPlan) {
             };
             conditions.fallback = fallback.map(|fallback| {
                 let order = order.into_iter().map(key).collect();
-                Arc::new(ScanFallback { order, top_n: None, ..Arc::unwrap_or_clone(fallback) })
+                Arc::new(ScanFallback { order, ..Arc::unwrap_or_clone(fallback) })
             });
         }
         PhysicalNode::Filter { input, .. } | PhysicalNode::Project { input, .. } => keep_order(input),

@@ -24,7 +24,8 @@
 //! narrows the inputs of large joins, `coprocessor` pushes operators down to the stores, and
 //! `runtime_filters` adds join filters to their scans.
 //!
-//! `advice` repeats all this with indexes that do not exist.
+//! `rivals` repeats the steps from `join_order` on with other estimates, and `advice` repeats all this with
+//! indexes that do not exist.
 
 pub mod access_path;
 mod advice;
@@ -32,6 +33,7 @@ pub mod cardinality;
 mod constant_table;
 mod coprocessor;
 mod demand;
+mod examined_rows;
 mod index_join;
 mod index_kind;
 mod join_columns;
@@ -43,6 +45,7 @@ mod locking;
 mod nested_loop;
 mod physical;
 pub mod ranges;
+mod rivals;
 pub mod rules;
 mod runtime_filters;
 mod skip_scan;
@@ -62,7 +65,7 @@ use crate::plan::dml::{
 use crate::plan::estimate::ScanEstimate;
 use crate::plan::exprs::{bind_outer, children_mut, first_row};
 use crate::plan::logical::{BoundStatement, LogicalApply, LogicalPlan, LogicalStatement, LogicalSubquery};
-use crate::plan::physical::HashJoin;
+use crate::plan::physical::{HashJoin, Rivals};
 use crate::plan::{
     CtePlan, PhysicalNode, PhysicalPlan, Plan, PlanBody, SubqueryKind, SubqueryPlan, SubqueryTiming,
 };
@@ -120,7 +123,15 @@ fn optimize_with(
         let plan = Arc::new(optimizer.query(plan)?);
         subqueries.push(SubqueryPlan { kind, plan, slot, timing });
     }
+    let mut rivals = None;
+    let may_have_rivals =
+        !bound.properties.has_side_effects() && bound.found_rows_limit.is_none() && optimizer.trial.is_none();
     let body = match bound.statement {
+        LogicalStatement::Query(plan) if may_have_rivals => {
+            let (plan, its_rivals) = optimizer.query_with_rivals(plan)?;
+            rivals = its_rivals.map(Arc::new);
+            PlanBody::Query(plan)
+        }
         LogicalStatement::Query(plan) => PlanBody::Query(optimizer.query(plan)?),
         LogicalStatement::Insert(plan) => PlanBody::Insert(optimizer.insert(plan)?),
         LogicalStatement::Update(UpdatePlan { reader, targets, assignments, checks, ignore, .. }) => {
@@ -180,6 +191,7 @@ fn optimize_with(
         };
     Ok(Plan {
         body,
+        rivals,
         ctes,
         found_rows_limit,
         subqueries,
@@ -218,11 +230,42 @@ struct Optimizer<'a> {
 }
 
 impl Optimizer<'_> {
-    fn query(&mut self, mut plan: LogicalPlan) -> Result<PhysicalPlan> {
+    fn query(&mut self, plan: LogicalPlan) -> Result<PhysicalPlan> {
+        let plan = self.normalize(plan)?;
+        self.implement(plan)
+    }
+
+    /// Like [`Optimizer::query`], and also returns the plan's rivals.
+    fn query_with_rivals(&mut self, plan: LogicalPlan) -> Result<(PhysicalPlan, Option<Rivals>)> {
+        let plan = self.normalize(plan)?;
+        let Some(candidates) = rivals::Candidates::of(&plan) else {
+            return Ok((self.implement(plan)?, None));
+        };
+        let chosen = self.implement(plan.clone())?;
+        let rivals = candidates.plan(&chosen, &mut |assumption| {
+            let mut plan = plan.clone();
+            assumption.apply(&mut plan);
+            let mut plan = physical::plan(&self.order_joins(plan)?)?;
+            self.refine(&mut plan);
+            Ok::<_, Error>(plan)
+        })?;
+        Ok((chosen, rivals))
+    }
+
+    /// Applies the rules that precede the choice of the join order.
+    fn normalize(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan> {
         if let Some(trial) = &self.trial {
             trial.add_indexes(&mut plan);
         }
-        let plan = self.rewrite(plan)?;
+        rules::ctes::set_row_estimates(&mut plan, &self.cte_rows);
+        let plan = rules::hoist_row_wise::hoist_row_wise(plan);
+        let plan = rules::decorrelate::decorrelate(plan, self.eval, &mut self.next_slot);
+        self.normalize_decorrelated(plan)
+    }
+
+    /// Turns a normalized plan into a physical plan.
+    fn implement(&mut self, plan: LogicalPlan) -> Result<PhysicalPlan> {
+        let plan = self.order_joins(plan)?;
         if let Some(trial) = &mut self.trial {
             trial.collect_candidates(&plan);
         }
@@ -253,54 +296,54 @@ impl Optimizer<'_> {
         plan.inputs_mut().into_iter().for_each(|input| self.refine_fallbacks(input));
     }
 
-    /// Applies the rewrite rules in order.
-    fn rewrite(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan> {
-        rules::ctes::set_row_estimates(&mut plan, &self.cte_rows);
-        let plan = rules::hoist_row_wise::hoist_row_wise(plan);
-        let plan = rules::decorrelate::decorrelate(plan, self.eval, &mut self.next_slot);
-        self.rewrite_decorrelated(plan)
-    }
-
     /// Applies the rules that follow decorrelation to the fallbacks that it has added.
     fn rewrite_fallbacks(&mut self, plan: &mut LogicalPlan) -> Result<()> {
         if let LogicalPlan::Apply(LogicalApply { fallback: Some(join), .. }) = plan {
-            join.right =
-                self.rewrite_decorrelated(std::mem::replace(&mut join.right, LogicalPlan::dual()))?;
+            let right =
+                self.normalize_decorrelated(std::mem::replace(&mut join.right, LogicalPlan::dual()))?;
+            join.right = self.order_joins(right)?;
         }
         children_mut(plan).into_iter().try_for_each(|child| self.rewrite_fallbacks(child))
     }
 
-    fn rewrite_decorrelated(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan> {
+    fn normalize_decorrelated(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan> {
         self.rewrite_fallbacks(&mut plan)?;
         let eval = self.eval;
-        let cancel = self.cancel;
         let next_slot = &mut self.next_slot;
-        let mut apply = |rule: &mut dyn FnMut(LogicalPlan) -> LogicalPlan| {
-            if cancel.is_cancelled() {
-                return Err(Error::QueryInterrupted);
-            }
-            let input = std::mem::replace(&mut plan, LogicalPlan::dual());
-            plan = rule(input);
-            Ok(())
-        };
-        apply(&mut |plan| rules::factor_or::factor_or(plan, eval))?;
-        apply(&mut rules::propagate::propagate)?;
-        apply(&mut |plan| rules::push_down::push_down(plan, eval))?;
-        apply(&mut |plan| rules::generated_columns::substitute_generated_columns(plan, eval))?;
-        apply(&mut |plan| rules::full_text::use_full_text_indexes(plan, &mut self.locks))?;
-        apply(&mut rules::drop_distinct::drop_distinct)?;
-        apply(&mut |plan| rules::row_lists::join_row_lists(plan, eval))?;
-        apply(&mut |plan| locking::joins::plan_joins(plan, eval, next_slot))?;
-        apply(&mut |plan| rules::min_max::eliminate_min_max(plan, eval))?;
-        apply(&mut rules::prune_columns::prune)?;
-        apply(&mut rules::drop_distinct::drop_distinct)?;
-        apply(&mut rules::push_topn::push_topn)?;
-        apply(&mut |plan| join_order::reorder(plan, eval, next_slot))?;
-        apply(&mut |plan| rules::eager_aggregation::aggregate_below_joins(plan, eval))?;
-        apply(&mut rules::prune_columns::prune)?;
-        apply(&mut rules::push_topn::push_topn)?;
-        apply(&mut rules::push_limit::push_limit)?;
-        Ok(plan)
+        apply_rules(
+            plan,
+            self.cancel,
+            [
+                &mut |plan| rules::factor_or::factor_or(plan, eval),
+                &mut |plan| rules::propagate::propagate(plan, eval),
+                &mut |plan| rules::push_down::push_down(plan, eval),
+                &mut |plan| rules::generated_columns::substitute_generated_columns(plan, eval),
+                &mut |plan| rules::full_text::use_full_text_indexes(plan, &mut self.locks),
+                &mut rules::drop_distinct::drop_distinct,
+                &mut |plan| rules::row_lists::join_row_lists(plan, eval),
+                &mut |plan| locking::joins::plan_joins(plan, eval, next_slot),
+                &mut |plan| rules::min_max::eliminate_min_max(plan, eval),
+                &mut rules::prune_columns::prune,
+                &mut rules::drop_distinct::drop_distinct,
+                &mut rules::push_topn::push_topn,
+            ],
+        )
+    }
+
+    /// Chooses the join order, and applies the remaining rules.
+    fn order_joins(&mut self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        let eval = self.eval;
+        apply_rules(
+            plan,
+            self.cancel,
+            [
+                &mut |plan| join_order::reorder(plan, eval, &mut self.next_slot),
+                &mut |plan| rules::eager_aggregation::aggregate_below_joins(plan, eval),
+                &mut rules::prune_columns::prune,
+                &mut rules::push_topn::push_topn,
+                &mut rules::push_limit::push_limit,
+            ],
+        )
     }
 
     fn insert(&mut self, plan: InsertPlan<LogicalPlan>) -> Result<InsertPlan> {
@@ -344,6 +387,21 @@ impl Optimizer<'_> {
             view,
         })
     }
+}
+
+/// Applies rewrite rules in order, unless `cancel` fires.
+fn apply_rules<const N: usize>(
+    mut plan: LogicalPlan,
+    cancel: &CancellationToken,
+    rules: [&mut dyn FnMut(LogicalPlan) -> LogicalPlan; N],
+) -> Result<LogicalPlan> {
+    for rule in rules {
+        if cancel.is_cancelled() {
+            return Err(Error::QueryInterrupted);
+        }
+        plan = rule(plan);
+    }
+    Ok(plan)
 }
 
 fn to_positions(assignments: Vec<Assignment>, position_of: &dyn Fn(usize) -> usize) -> Vec<Assignment> {

@@ -195,11 +195,28 @@ pub struct LogicalScan {
     pub join_method: Option<JoinMethod>,
     /// The table's statistics.
     pub stats: Arc<TableStats>,
+    /// What is assumed about the filters, whatever the statistics say.
+    pub assumed: AssumedFilters,
     /// The context in which estimates evaluate constants such as `NOW()`.
     pub eval: Arc<EvalContext>,
     /// Index of the table's entry in `Plan::uses`.
     pub reference: usize,
 }
+
+/// An assumption about the filters of a scan, under which the rival of a plan is built.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum AssumedFilters {
+    AsEstimated,
+    /// Only `factor` times the estimated rows pass, and the joins start at this table.
+    Selective {
+        factor: f64,
+    },
+    /// Many rows pass, and they are spread evenly.
+    Unselective,
+}
+
+/// Minimum fraction of rows that pass [unselective](AssumedFilters::Unselective) filters.
+const UNSELECTIVE_FRACTION: f64 = 0.5;
 
 /// The read of a table through the result of a full-text search.
 #[derive(Debug, Clone)]
@@ -231,7 +248,18 @@ impl LogicalScan {
 
     /// Estimates the fraction of rows that pass `filters`, which may reference only the scan's columns.
     pub fn selectivity(&self, filters: &[Expr]) -> f64 {
-        selectivity::estimate(&self.stats, &self.table, &|id| self.offset_of(id), filters, &self.eval)
+        let estimate =
+            selectivity::estimate(&self.stats, &self.table, &|id| self.offset_of(id), filters, &self.eval);
+        if filters.is_empty() { estimate } else { self.assumed_fraction(estimate) }
+    }
+
+    /// Returns the fraction of rows that is assumed to pass some filters, given its `estimate`.
+    pub fn assumed_fraction(&self, estimate: f64) -> f64 {
+        match self.assumed {
+            AssumedFilters::AsEstimated => estimate,
+            AssumedFilters::Selective { factor } => estimate * factor,
+            AssumedFilters::Unselective => estimate.max(UNSELECTIVE_FRACTION),
+        }
     }
 
     /// Estimates the number of rows to which the scan's filters apply.

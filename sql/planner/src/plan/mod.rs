@@ -40,6 +40,8 @@ use rutile_schema::model::{IndexInfo, StoredProgram, TableInfo};
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub body: PlanBody,
+    /// Other plans for a query, which compete with `body` if that exceeds its estimate.
+    pub rivals: Option<Arc<physical::Rivals>>,
     pub ctes: Vec<CtePlan>,
     /// The LIMIT of a query with SQL_CALC_FOUND_ROWS. It is applied to the result, so that all rows can be
     /// counted.

@@ -182,16 +182,6 @@ pub struct ScanFallback {
     pub filter: Vec<Expr>,
     /// The order that the reader provides, or nothing.
     pub order: Vec<SortKey>,
-    /// For a reader below a top-N: a key in its order, whose first rows may suffice.
-    pub top_n: Option<OrderedRead>,
-}
-
-/// The first rows of some key ranges, in their order.
-#[derive(Debug, Clone)]
-pub struct OrderedRead {
-    pub read: KeyRead,
-    pub desc: bool,
-    pub limit: LimitClause,
 }
 
 /// An index lookup: scans an index for handles, then fetches their rows.
@@ -350,6 +340,22 @@ pub struct HashFallback {
     pub cost: f64,
     /// The cost of looking up one key, or of starting one run of an Apply.
     pub lookup_cost: f64,
+}
+
+/// Plans that compute the same rows as a query's chosen plan, but start at other tables or keys.
+#[derive(Debug, Clone)]
+pub struct Rivals {
+    /// The number of rows that the first turn may examine.
+    pub first_budget: u64,
+    /// Whether the rivals share the first turn. Otherwise the chosen plan has it.
+    pub go_first: bool,
+    /// Each plan with its description for EXPLAIN ANALYZE. Its root has the id of the chosen plan's root.
+    pub plans: Vec<(String, PhysicalPlan)>,
+}
+
+impl Rivals {
+    /// The number of rows that the chosen plan may examine before the rivals are given up.
+    pub const EXAMINED_ROWS_MAX: u64 = 1 << 16;
 }
 
 /// An aggregation. Outputs the group columns followed by the calls.

@@ -20,7 +20,7 @@ use datafusion_common::hash_utils::{RandomState, create_hashes};
 use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use futures::{StreamExt, TryStreamExt};
 use rutile_error::{Error, Result};
-use rutile_expr::{EvalContext, Expr, Warnings};
+use rutile_expr::Expr;
 use rutile_operators::error::from_datafusion;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::{HashFallback, PhysicalNode, PhysicalPlan};
@@ -171,15 +171,8 @@ impl AdaptiveJoin {
 
     /// Reads the inner side, unless that examines more than `rows_max` rows.
     async fn read_inner(&self, rows_max: u64) -> Result<Attempt> {
-        let warnings = Arc::new(Warnings::default());
-        let eval = &self.ctx.eval;
-        let private = EvalContext {
-            warnings: Arc::clone(&warnings),
-            params: eval.params.clone(),
-            on_bad_value: eval.on_bad_value,
-            ..eval.for_folding()
-        };
-        let ctx = ExecContext { eval: Arc::new(private), offset: None, ..self.ctx.without_demand() };
+        let (ctx, warnings) = self.ctx.without_demand().with_private_warnings();
+        let ctx = ExecContext { offset: None, ..ctx };
         match self.buffer_inner(rows_max, &ctx).await {
             Ok(attempt) if warnings.count() == 0 => Ok(attempt),
             Err(error) if !error.is_evaluation() && !is_out_of_memory(&error) => Err(error),

@@ -1,23 +1,19 @@
 //! Index dives during execution: a reader that has examined far more keys than estimated counts the keys in
 //! the ranges of its other indexes, and continues with one that has fewer.
 //!
-//! The other ranges are read only as far as the reader itself has come, and that limit grows fourfold each
+//! The other ranges are read only as far as the reader itself has come, and that limit doubles each
 //! time. A wrong choice of the index therefore costs a small multiple of the right one, and a right estimate
 //! costs nothing.
 //!
 //! A snapshot read switches in the middle: it fetches the rows of the other index that it has not examined.
 //! If it provides an order, these rows all follow the examined ones, and are sorted. A locking read must not
 //! keep or wait for locks in the wrong index, so it [chooses](shortest) before it keeps any.
-//!
-//! A reader below a top-N also dives into a key that has the top-N's order. Once enough of the first rows there
-//! pass the filters, no later row matters.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
 use rutile_client::{KvPair, ReadView};
 use rutile_error::Result;
@@ -30,10 +26,12 @@ use rutile_schema::table::row::{row_key, table_of_key};
 
 use super::paged_scan::PagedScan;
 use super::{key_ranges, reader};
-use crate::operator::{ExecContext, RowStream, limit, sort};
+use crate::operator::{ExecContext, RowStream, sort};
 
 /// Factor by which the limit of a dive exceeds that of the previous one.
-const LIMIT_GROWTH: usize = 4;
+const LIMIT_GROWTH: usize = 2;
+/// Limit of the very first dive of a snapshot read, which suffices if another key is really selective.
+const FIRST_LIMIT: usize = 32;
 /// Maximum limit of a dive.
 const KEYS_MAX: usize = 1 << 16;
 /// Memory of a key that is kept, besides its bytes.
@@ -77,36 +75,24 @@ struct Dive {
 }
 
 impl Dive {
-    /// Creates a dive. `desc` is its direction, if the order matters.
-    fn new(
-        ranges: VecDeque<KeyRange>,
-        index: Option<&Arc<IndexInfo>>,
-        desc: Option<bool>,
-        first_page: usize,
-    ) -> Dive {
-        let pages = PagedScan::new(ranges, desc == Some(true), desc.is_some(), index.is_none())
-            .with_first_page(first_page + 1);
+    fn new(ranges: VecDeque<KeyRange>, index: Option<&Arc<IndexInfo>>, first_page: usize) -> Dive {
+        let pages = PagedScan::new(ranges, false, false, index.is_none()).with_first_page(first_page + 1);
         Dive { pages: Some(pages), keys: KeyList::new(index) }
     }
 
-    fn of_read(
-        access: &TableAccess,
-        read: &KeyRead,
-        desc: Option<bool>,
-        first_page: usize,
-        ctx: &ExecContext,
-    ) -> Result<Dive> {
+    fn of_read(access: &TableAccess, read: &KeyRead, first_page: usize, ctx: &ExecContext) -> Result<Dive> {
         let ranges = match &read.index {
             Some(index) => key_ranges::for_index(access, index, &read.conditions, &ctx.eval)?,
             None => key_ranges::for_table(access, &read.conditions, &ctx.eval)?,
         };
-        Ok(Dive::new(ranges, read.index.as_ref(), desc, first_page))
+        Ok(Dive::new(ranges, read.index.as_ref(), first_page))
     }
 
     /// Reads until the ranges end, or more than `limit` keys have been read.
     async fn advance(&mut self, limit: usize, view: &ReadView, ctx: &ExecContext) -> Result<()> {
         while let Some(pages) = self.pages.as_mut().filter(|_| self.keys.pairs.len() <= limit) {
             ctx.statement.check_cancelled()?;
+            pages.check_after(limit + 1 - self.keys.pairs.len());
             let page = pages.next(view, ctx).await?.unwrap_or_default();
             ctx.eval.stage.add_examined(page.len() as u64);
             page.iter().for_each(|pair| self.keys.push(&pair.key, &pair.value));
@@ -142,9 +128,9 @@ pub(super) async fn shortest<'f>(
     ctx: &ExecContext,
 ) -> Result<Option<&'f KeyRead>> {
     let mut limit = fallback.keys_max.min(KEYS_MAX);
-    let mut dives = vec![Dive::new(own, None, None, limit)];
+    let mut dives = vec![Dive::new(own, None, limit)];
     for read in &fallback.reads {
-        dives.push(Dive::of_read(&fallback.access, read, None, limit, ctx)?);
+        dives.push(Dive::of_read(&fallback.access, read, limit, ctx)?);
     }
     let mut memory = ctx.statement.memory.reserve();
     while limit <= KEYS_MAX && memory.resize(dives.iter().map(|dive| dive.keys.bytes).sum()).is_ok() {
@@ -167,7 +153,7 @@ pub(super) struct AdaptiveScan {
     examined: KeyList,
     /// The number of examined keys at which the other ranges are read next.
     limit: usize,
-    /// Those of the fallback's reads, and then that of its top-N. Empty until then.
+    /// Those of the fallback's reads. Empty until then.
     dives: Vec<Dive>,
     memory: Reservation,
 }
@@ -214,19 +200,18 @@ impl AdaptiveScan {
         let Some(mut state) = scan.take() else { return Ok(None) };
         let fallback = Arc::clone(&state.fallback);
         let limit = state.examined.pairs.len();
+        let mut shortest = None;
         if state.dives.is_empty() {
             let dives =
-                fallback.reads.iter().map(|read| Dive::of_read(&fallback.access, read, None, limit, ctx));
-            let ordered = fallback
-                .top_n
-                .iter()
-                .map(|top| Dive::of_read(&fallback.access, &top.read, Some(top.desc), limit, ctx));
-            state.dives = dives.chain(ordered).collect::<Result<_>>()?;
+                fallback.reads.iter().map(|read| Dive::of_read(&fallback.access, read, FIRST_LIMIT, ctx));
+            state.dives = dives.collect::<Result<_>>()?;
+            shortest = advance_all(&mut state.dives, FIRST_LIMIT, view, ctx).await?;
         }
-        let Some(position) = advance_all(&mut state.dives, limit, view, ctx).await? else {
-            if let Some(rows) = state.first_rows(&schema, node, ctx).await? {
-                return Ok(Some(rows));
-            }
+        if shortest.is_none() {
+            ctx.wait_for_turn().await;
+            shortest = advance_all(&mut state.dives, limit, view, ctx).await?;
+        }
+        let Some(position) = shortest else {
             state.limit = limit * LIMIT_GROWTH;
             let bytes = state.examined.bytes + state.dives.iter().map(|dive| dive.keys.bytes).sum::<usize>();
             if state.limit <= KEYS_MAX && state.memory.resize(bytes * LIMIT_GROWTH).is_ok() {
@@ -234,8 +219,7 @@ impl AdaptiveScan {
             }
             return Ok(None);
         };
-        let read = fallback.reads.iter().chain(fallback.top_n.iter().map(|top| &top.read)).nth(position);
-        ctx.note_switch(node, || read.map(describe).unwrap_or_default());
+        ctx.note_switch(node, || describe(&fallback.reads[position]));
         let keys = state.unexamined_keys(position)?;
         let ctx = ctx.without_demand();
         let rows = reader::open_keys(keys, &fallback, Arc::clone(&schema), node, &ctx)?;
@@ -255,39 +239,9 @@ impl AdaptiveScan {
         Ok(keys)
     }
 
-    /// Returns the first unexamined rows in the top-N's key, if there are as many as it keeps.
-    async fn first_rows(
-        &self,
-        schema: &arrow::datatypes::SchemaRef,
-        node: usize,
-        ctx: &ExecContext,
-    ) -> Result<Option<RowStream>> {
-        let Some(top) = &self.fallback.top_n else { return Ok(None) };
-        let mut missing = limit::bounds(&top.limit, &ctx.eval)?.fetch();
-        let mut keys = self.unexamined_keys(self.dives.len() - 1)?;
-        let ctx = ctx.without_demand();
-        let mut memory = ctx.statement.memory.reserve();
-        let mut batches = Vec::new();
-        let mut bytes = 0;
-        let mut page_keys = missing;
-        while missing > 0 {
-            if keys.len() < missing {
-                return Ok(None);
-            }
-            page_keys = page_keys.saturating_mul(LIMIT_GROWTH);
-            let page = keys.drain(..page_keys.min(keys.len())).collect();
-            let mut rows = reader::open_keys(page, &self.fallback, Arc::clone(schema), node, &ctx)?;
-            while let Some(batch) = rows.try_next().await? {
-                missing = missing.saturating_sub(batch.num_rows());
-                bytes += batch.get_array_memory_size();
-                if memory.resize(bytes).is_err() {
-                    return Ok(None);
-                }
-                batches.push(Ok(batch));
-            }
-        }
-        ctx.note_switch(node, || describe(&top.read));
-        Ok(Some(futures::stream::iter(batches).boxed()))
+    /// Returns the number of keys that the reader may examine before the next dive.
+    pub(super) fn keys_until_due(&self) -> usize {
+        self.limit.saturating_sub(self.examined.pairs.len())
     }
 
     /// Returns whether [`AdaptiveScan::try_switch`] should be called before the next page.

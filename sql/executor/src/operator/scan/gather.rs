@@ -208,6 +208,7 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
     let input = (*gather.input).clone();
     let node = plan.id;
     let started = async move {
+        ctx.wait_for_turn().await;
         let mut ranges: Vec<KeyRange> = ranges.into();
         // Partition order may differ from key order.
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
@@ -383,6 +384,7 @@ impl GatherState {
                 let columns = batch.columns().to_vec();
                 return array::from_arrays(&self.schema, columns, batch.num_rows()).map(Some);
             }
+            self.ctx.wait_for_turn().await;
             self.ctx.statement.check_cancelled()?;
             let page = self.responses.next_page().await?;
             self.record_stats(page.is_none());

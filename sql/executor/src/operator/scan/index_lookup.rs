@@ -189,6 +189,7 @@ impl IndexLookupState {
                         continue;
                     }
                 }
+                self.ctx.wait_for_turn().await;
                 let Some(mut slots) = self.next_keys(&view).await? else { break };
                 if let Some(scan) = &mut self.adaptive {
                     slots.iter().for_each(|(key, _)| scan.record(key, &Bytes::new()));
@@ -249,6 +250,9 @@ impl IndexLookupState {
                 Entries::Scan(pages) => {
                     if self.may_push_down && self.keys_read > WHOLE_ROWS_MAX {
                         pages.set_row_lookup(None);
+                    }
+                    if let Some(scan) = &self.adaptive {
+                        pages.check_after(scan.keys_until_due());
                     }
                     let mut page = pages.next(view, &self.ctx).await?.unwrap_or_default();
                     if let Some(search) = spatial.as_ref().filter(|_| !page.is_empty()) {

@@ -14,6 +14,8 @@ use crate::operator::limit::{Bounds, Offset};
 
 /// Maximum size of a first page that is sized by a LIMIT.
 const FIRST_PAGE_PAIRS_MAX: usize = 512;
+/// Minimum size to which a page is shortened.
+const SHORTENED_PAGE_PAIRS_MIN: usize = 32;
 /// Number of pairs in the first page for each row that is wanted from a filter.
 const PAIRS_PER_FILTERED_ROW: usize = 2;
 
@@ -24,6 +26,8 @@ pub(super) struct PagedScan {
     settings: ScanSettings,
     /// The rows to skip before the first page.
     offset: Option<Offset>,
+    /// The number of pairs after which the caller wants to decide whether to go on.
+    pairs_until_check: usize,
 }
 
 /// The settings of each partition's scanner.
@@ -60,7 +64,7 @@ impl PagedScan {
         }
         let options = ScanOptions { reverse: desc, key_only, ..ScanOptions::default() };
         let settings = ScanSettings { options, first_page: None, row_lookup: None };
-        PagedScan { sources, keep_order, settings, offset: None }
+        PagedScan { sources, keep_order, settings, offset: None, pairs_until_check: usize::MAX }
     }
 
     /// Sizes the pages by the reader's own `bounds` and by the rows that are wanted from it. `is_filtered`
@@ -81,6 +85,11 @@ impl PagedScan {
     pub(super) fn with_first_page(mut self, pairs: usize) -> Self {
         self.settings.first_page = Some(pairs);
         self
+    }
+
+    /// Keeps the next page from going far beyond `pairs` pairs.
+    pub(super) fn check_after(&mut self, pairs: usize) {
+        self.pairs_until_check = pairs;
     }
 
     /// Asks for the rows of the scanned index entries from now on, or no longer. See
@@ -129,8 +138,11 @@ impl PagedScan {
             self.offset = None;
             return Box::pin(self.merged(view)).await;
         }
+        let pairs_max =
+            std::mem::replace(&mut self.pairs_until_check, usize::MAX).min(ctx.rows_left_in_turn());
         while let Some(source) = self.sources.front_mut() {
             let scanner = source.scanner(view, &self.settings);
+            scanner.shorten_next_page(pairs_max.max(SHORTENED_PAGE_PAIRS_MIN));
             if let Some(offset) = &self.offset {
                 Box::pin(skip(scanner, offset, ctx)).await?;
             }

@@ -204,6 +204,7 @@ impl ReaderState {
                 self.rows = RowSource::Filtered(rows);
             }
         }
+        self.ctx.wait_for_turn().await;
         if (self.rejected > REJECTED_ROWS_MAX || self.windows.is_some())
             && let Some(rows) = self.continue_in_coprocessor(&view)
         {
@@ -211,7 +212,12 @@ impl ReaderState {
             self.adaptive = None;
         }
         let pairs = match &mut self.rows {
-            RowSource::Ranges(pages) => pages.next(&view, &self.ctx).await?,
+            RowSource::Ranges(pages) => {
+                if let Some(scan) = &self.adaptive {
+                    pages.check_after(scan.keys_until_due());
+                }
+                pages.next(&view, &self.ctx).await?
+            }
             RowSource::Keys(fetch) => fetch.next(&view).await?,
             RowSource::Filtered(rows) => return rows.try_next().await,
         };

@@ -17,7 +17,7 @@ use crate::binder::ids::IdAllocator;
 use crate::binder::mode::{BindMode, ScanPurpose};
 use crate::binder::view::ViewStack;
 use crate::context::BindContext;
-use crate::plan::logical::{LogicalScan, ROW_KEY_OFFSET, SessionColumn, row_key_type};
+use crate::plan::logical::{AssumedFilters, LogicalScan, ROW_KEY_OFFSET, SessionColumn, row_key_type};
 use crate::plan::privileges::needs_privileges;
 use crate::plan::schema::{ColumnId, KeyFlags, OutputColumn, Schema};
 use crate::plan::{AsOf, PlanProperties};
@@ -117,6 +117,7 @@ pub(super) fn scan_table(
         limit: None,
         join_method: None,
         stats: binder.ctx.statistics.table_statistics(table),
+        assumed: AssumedFilters::AsEstimated,
         eval: Arc::clone(binder.ctx.eval),
         reference,
     }

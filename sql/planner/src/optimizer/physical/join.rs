@@ -9,7 +9,9 @@ use super::{
 };
 use crate::optimizer::cardinality::Estimates;
 use crate::optimizer::demand::Demand;
-use crate::optimizer::index_join::{self, IndexJoinChoice, JoinRoute, LOOKUP_ROWS_MAX, LookupPath, Route};
+use crate::optimizer::index_join::{
+    self, HASH_JOIN_COST, IndexJoinChoice, JoinRoute, LOOKUP_ROWS_MAX, LookupPath, Route,
+};
 use crate::optimizer::join_graph::is_reorderable;
 use crate::optimizer::join_order::{hashing_cost, start_cost, streamed_cost};
 use crate::optimizer::key_order;
@@ -90,6 +92,16 @@ fn pick_join<'p>(
     } else {
         (forwards, left, right)
     };
+    if let Some(choice) = best.as_ref().filter(|_| *kind == JoinKind::Semi && !straight && !locks_rows(left))
+    {
+        let right_rows = estimates.rows(right);
+        let reverse = (right_rows <= LOOKUP_ROWS_MAX).then(|| choose((right, right_rows), left)).flatten();
+        if !choice.is_required
+            && reverse.is_some_and(|reverse| reverse.saved > choice.saved.max(0.0) + HASH_JOIN_COST)
+        {
+            return Ok((hash_or_loop(join, true, estimates)?, false));
+        }
+    }
     // An index join needs a hashable key to match the fetched rows with the outer rows.
     let has_hash_key =
         filter.iter().any(|part| matches!(hash_key(part, outer.schema(), inner.schema()), Some((false, _))));
@@ -97,7 +109,7 @@ fn pick_join<'p>(
         let (outer, ordered) = plan_outer(outer, required, rows, estimates)?;
         return Ok((index_join(join, outer, inner, choice.lookup, estimates)?, ordered));
     }
-    Ok((hash_or_loop(join, estimates)?, false))
+    Ok((hash_or_loop(join, false, estimates)?, false))
 }
 
 /// Returns whether a side of a join may be looked up although the choice of the join order does not rely on
@@ -242,7 +254,13 @@ fn split_conditions(
     Ok(JoinConditions { on, filter: resolve_all(rest, &joined)? })
 }
 
-fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<PhysicalPlan> {
+/// Plans a hash join or a nested loop join. With `looks_up_left`, the rows of a semi join's subquery are hashed
+/// even if they are more, so that they can look up the left side.
+fn hash_or_loop<'p>(
+    join: &'p LogicalJoin,
+    looks_up_left: bool,
+    estimates: &Estimates<'p>,
+) -> Result<PhysicalPlan> {
     let LogicalJoin { kind, left, right, filter: conditions, straight, .. } = join;
     let mut kind = *kind;
     let mut logical: (&'p LogicalPlan, &'p LogicalPlan) = (left, right);
@@ -278,8 +296,8 @@ fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<
     // A placeholder; `join_node` sets the real estimate.
     let rows = left.rows.max(right.rows);
     // Semi and anti joins can build on either side.
-    let build_right =
-        matches!(kind, JoinKind::Semi | JoinKind::Anti | JoinKind::Mark) && right.rows < left.rows;
+    let build_right = matches!(kind, JoinKind::Semi | JoinKind::Anti | JoinKind::Mark)
+        && (right.rows < left.rows || looks_up_left);
     let left = Box::new(left);
     let right = Box::new(right);
     let node = if keys.is_empty() {

@@ -24,9 +24,9 @@ use crate::plan::logical::{
     LogicalPlan, LogicalRecursion, LogicalScan, LogicalWindow, SortKey,
 };
 use crate::plan::physical::{
-    AggregateNode, BatchPointGet, IndexLookup, IndexReader, KeyRead, MemTable, OrderedRead, PartitionPruning,
-    PhysicalApply, PhysicalCteRead, PhysicalJsonTable, PhysicalNode, PhysicalPlan, PhysicalRecursion,
-    PhysicalWindow, PointGet, ScanFallback, TableAccess, TableReader,
+    AggregateNode, BatchPointGet, IndexLookup, IndexReader, MemTable, PartitionPruning, PhysicalApply,
+    PhysicalCteRead, PhysicalJsonTable, PhysicalNode, PhysicalPlan, PhysicalRecursion, PhysicalWindow,
+    PointGet, ScanFallback, TableAccess, TableReader,
 };
 use crate::plan::schema::{Schema, SchemaRef};
 
@@ -564,16 +564,7 @@ fn scan_fallback(
         return Ok(None);
     }
     let reads = access_path::fallback_reads(scan, path);
-    let is_sorted_above = !path.ordered && !required.order.is_empty();
-    let limit = required
-        .limit
-        .clone()
-        .filter(|_| is_sorted_above && scan.lock.is_none() && scan.partitions.is_none());
-    let top_n = limit.and_then(|limit| {
-        let AccessPath { index, key_match, desc, .. } = access_path::ordered_path(scan, &required.order)?;
-        Some(OrderedRead { read: KeyRead { index, conditions: key_match.conditions }, desc, limit })
-    });
-    if reads.is_empty() && top_n.is_none() {
+    if reads.is_empty() {
         return Ok(None);
     }
     let expected = access_path::expected_keys(scan, path, wanted);
@@ -584,7 +575,6 @@ fn scan_fallback(
         keys_expected: expected as usize,
         keys_max: access_path::unchecked_keys(expected),
         reads,
-        top_n,
         filter: resolve_all(of_ranges.chain(residual_filters(&scan.filters, used)), &scan.schema)?,
         order: sort_keys(order, &scan.schema)?,
     })))

@@ -98,7 +98,7 @@ pub fn filter_ctes(bound: &mut BoundStatement, eval: &EvalContext) {
     let late_slots: HashSet<usize> = bound.subqueries.iter().map(|subquery| subquery.slot).collect();
     let mut readers: Vec<Vec<ReaderFilters>> = vec![Vec::new(); bound.ctes.len()];
     let collect = |plan: &LogicalPlan, readers: &mut [Vec<ReaderFilters>]| {
-        collect_readers(&push_down(propagate(plan.clone()), eval), &late_slots, readers);
+        collect_readers(&push_down(propagate(plan.clone(), eval), eval), &late_slots, readers);
     };
     bound.subqueries.iter().for_each(|subquery| collect(&subquery.plan, &mut readers));
     statement_plans(&mut bound.statement).into_iter().for_each(|plan| collect(plan, &mut readers));

@@ -1,18 +1,22 @@
 //! Constant propagation: from `a = b AND a = 5` derives `b = 5`, so that the table of `b` can be read by key.
+//! It also finds contradictions such as `a = 5 AND a > 7`, for which MySQL reports "Impossible WHERE".
 
 use std::collections::HashMap;
 
-use rutile_expr::Expr;
+use rutile_expr::{Call, EvalContext, Expr};
+use rutile_types::MysqlType;
+use rutile_types::field_type::Family;
 
+use super::push_down::{constant_truth, split_and};
 use crate::plan::exprs::{children_mut, same_expr};
 use crate::plan::logical::{JoinKind, LogicalPlan};
 use crate::plan::schema::ColumnId;
 
 /// Applies the rule to a whole tree.
-pub fn propagate(mut plan: LogicalPlan) -> LogicalPlan {
+pub fn propagate(mut plan: LogicalPlan, eval: &EvalContext) -> LogicalPlan {
     for child in children_mut(&mut plan) {
         let input = std::mem::replace(child, LogicalPlan::dual());
-        *child = propagate(input);
+        *child = propagate(input, eval);
     }
     if let LogicalPlan::Filter { input, predicates } = &mut plan {
         let mut conditions = predicates.clone();
@@ -21,8 +25,49 @@ pub fn propagate(mut plan: LogicalPlan) -> LogicalPlan {
         conditions.extend(new.iter().cloned());
         restrict_system_tables(input, &conditions);
         predicates.extend(new);
+        if is_contradictory(&conditions, eval) {
+            predicates.push(Expr::bool(false));
+        }
     }
     plan
+}
+
+/// Returns whether one condition equates a column with a literal that fails another comparison of that column.
+fn is_contradictory(conditions: &[Expr], eval: &EvalContext) -> bool {
+    let comparisons: Vec<(ColumnId, &Call)> =
+        conditions.iter().filter_map(comparison_with_literals).collect();
+    let equalities = comparisons.iter().filter(|(_, call)| call.func.name == "=");
+    let fixed: HashMap<ColumnId, &Call> = equalities.copied().collect();
+    comparisons.iter().any(|(column, call)| {
+        fixed.get(column).is_some_and(|equality| {
+            if std::ptr::eq(*equality, *call) || equality.collation != call.collation {
+                return false;
+            }
+            let mut test = Call::clone(call);
+            test.args[0] = equality.args[1].clone();
+            constant_truth(&Expr::Call(Box::new(test)).fold(eval, false)) == Some(false)
+        })
+    })
+}
+
+/// Returns the column and the call of a comparison of an integer or a string column with literals of its own
+/// representation. Any of these literals can stand for the column's value.
+fn comparison_with_literals(condition: &Expr) -> Option<(ColumnId, &Call)> {
+    let Expr::Call(call) = condition else { return None };
+    let [Expr::Column { index, field_type, .. }, values @ ..] = call.args.as_slice() else { return None };
+    let is_like_column = |value: &Expr| {
+        let ty = value.field_type();
+        matches!(value, Expr::Literal { .. })
+            && ty.arrow() == field_type.arrow()
+            && ty.family() == field_type.family()
+    };
+    let is_comparison = matches!(call.func.name, "=" | "<>" | "<" | "<=" | ">" | ">=" | "between" | "in");
+    let is_plain = match field_type.family() {
+        Family::Int => !matches!(field_type.tp, MysqlType::Year | MysqlType::Bit),
+        Family::String => field_type.tp == MysqlType::Varchar && field_type.collation == call.collation,
+        _ => false,
+    };
+    (is_comparison && is_plain && values.iter().all(is_like_column)).then_some((*index, call))
 }
 
 /// Derives constants for the system tables on the right of left joins, which have no indexes that a join
@@ -40,7 +85,7 @@ fn restrict_system_tables(plan: &mut LogicalPlan, conditions: &[Expr]) {
     let is_left = |id: ColumnId| join.left.schema().position(id).is_some();
     let mut known = join.filter.clone();
     for condition in conditions {
-        super::push_down::split_and(condition.clone(), &mut |part| {
+        split_and(condition.clone(), &mut |part| {
             if part.columns().into_iter().all(is_left) {
                 known.push(part);
             }
@@ -68,7 +113,7 @@ const DERIVED_CONDITIONS_MAX: usize = 1000;
 fn derive_conditions(conditions: &[Expr]) -> Vec<Expr> {
     let mut parts = Vec::new();
     for condition in conditions {
-        super::push_down::split_and(condition.clone(), &mut |part| parts.push(part));
+        split_and(condition.clone(), &mut |part| parts.push(part));
     }
     // `links` holds the column equalities, under each of their columns. `constants` holds each column's
     // equalities with constants.
