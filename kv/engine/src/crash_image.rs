@@ -1,4 +1,4 @@
-//! Crash images of an engine's files, for recovery tests.
+//! Crash images of an engine's files and the wait for its release, for recovery tests.
 
 use std::io::{ErrorKind, Result};
 use std::path::{Path, PathBuf};
@@ -34,6 +34,18 @@ impl Engine {
         copy_files(&image.files, &image.copy)?;
         Ok(image)
     }
+
+    /// Drops this handle and waits until the others are dropped too, so that the directory can be opened
+    /// again.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the engine is not released in time.
+    pub fn release(self) -> Result<()> {
+        let open = Arc::downgrade(&self.inner.open);
+        drop(self);
+        wait_until_closed(&open)
+    }
 }
 
 impl CrashImage {
@@ -43,16 +55,21 @@ impl CrashImage {
     ///
     /// Fails if the files cannot be moved or the engine is not released in time.
     pub fn restore(self) -> Result<()> {
-        let start = Instant::now();
-        while self.open.strong_count() > 0 {
-            if start.elapsed() > CLOSE_TIMEOUT {
-                return Err(ErrorKind::TimedOut.into());
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        wait_until_closed(&self.open)?;
         std::fs::remove_dir_all(&self.files)?;
         std::fs::rename(&self.copy, &self.files)
     }
+}
+
+fn wait_until_closed(open: &Weak<()>) -> Result<()> {
+    let start = Instant::now();
+    while open.strong_count() > 0 {
+        if start.elapsed() > CLOSE_TIMEOUT {
+            return Err(ErrorKind::TimedOut.into());
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
 }
 
 fn copy_files(from: &Path, to: &Path) -> Result<()> {

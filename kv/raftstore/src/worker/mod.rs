@@ -57,7 +57,8 @@ impl Workers {
         Ok(Self { tasks })
     }
 
-    /// Stops the workers and waits until they have released the engines.
+    /// Stops the workers. Work that one has passed to a blocking thread runs to its end, and keeps the engines
+    /// open until then.
     pub(super) async fn stop(self) {
         for task in self.tasks {
             task.abort();

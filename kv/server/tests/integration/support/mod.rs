@@ -313,7 +313,8 @@ impl TestStore {
         self.store.stop().await;
         self.engine.flush().unwrap();
         let TestStore { store, engine, log } = self;
-        drop((store, engine));
+        drop(store);
+        engine.release().unwrap();
         log.close().unwrap();
     }
 
