@@ -431,6 +431,15 @@ impl Server {
             let lock = MetadataLock::new([kind, schema.unwrap_or_default(), name.unwrap_or_default()], &mode);
             locks.extend(self.session_of(thread).map(|session| (session, lock, status)));
         }
+        // Rutile lists an online schema change with a pending lock whenever it waits, if only for a node to load
+        // the schema. That lock is in no queue, so the holders of other locks need not be its blockers.
+        if self.engine == Engine::Rutile && locks.iter().any(|(.., status)| status == "PENDING") {
+            let sql = "SELECT ID FROM performance_schema.processlist WHERE STATE LIKE 'Waiting for %lock'";
+            let queued: Vec<u32> = self.monitor.query(sql).await?;
+            locks.retain(|(session, _, status)| {
+                status != "PENDING" || queued.contains(&self.connection_ids[*session])
+            });
+        }
         let mut waits = Vec::new();
         for (waiter, request, _) in locks.iter().filter(|(.., status)| status == "PENDING") {
             let is_upgrade = locks.iter().any(|(owner, held, _)| owner == waiter && request.upgrades(held));
