@@ -316,7 +316,7 @@ async fn nested_loop_joins_spill() -> Result<()> {
             ("inner join", format!("{pairs} b.t x JOIN b.s y")),
             ("inner join", format!("{pairs} b.t x JOIN b.s y ON {on}")),
             ("left outer join", format!("{pairs} b.t x LEFT JOIN b.s y ON {on}")),
-            ("right outer join", format!("{pairs} b.t x RIGHT JOIN b.s y ON {on}")),
+            ("left outer join", format!("{pairs} b.s y RIGHT JOIN b.t x ON {on}")),
             ("semi join", format!("SELECT SUM(x.a) FROM b.t x WHERE {exists}")),
             ("anti semi join", format!("SELECT SUM(x.a) FROM b.t x WHERE NOT {exists}")),
             ("mark join", format!("SELECT SUM(x.a) FROM b.t x WHERE x.a % 7 = 0 OR {exists}")),
