@@ -37,6 +37,7 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("docs/operations/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
     ("docs/operations/schema-changes.md", &["chocolate"]),
     ("docs/operations/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE", "root@%"]),
+    ("docs/operations/slow-statements.md", &["ROWS_EXAMINED: 1000", "CREATE INDEX"]),
     ("docs/operations/tuning.md", &["Bind_sql", "memory-quota-total", "Rutile_memory"]),
     ("docs/operations/variables.md", &["time_zone\t+05:00"]),
 ];
