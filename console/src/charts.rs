@@ -3,7 +3,7 @@
 use maud::{Markup, PreEscaped, html};
 use plotters::coord::Shift;
 use plotters::prelude::*;
-use rutile_monitor::history::HistorySample;
+use rutile_history::metrics::HistorySample;
 
 use crate::heat::Strip;
 use crate::window::Window;

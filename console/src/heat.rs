@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use rutile_monitor::history::{HistorySample, SLOTS};
-use rutile_monitor::key_samples::Spot;
-use rutile_monitor::keys::{self, KeyOwner};
+use rutile_history::key_samples::Spot;
+use rutile_history::keys::{self, KeyOwner};
+use rutile_history::metrics::{HistorySample, SLOTS};
 
 use crate::window::Window;
 
@@ -84,8 +84,8 @@ fn position(key: &[u8], (min_key, max_key): (&[u8], &[u8])) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rutile_monitor::history::PERIODS;
-    use rutile_monitor::key_samples::{SPOTS_MAX, condense};
+    use rutile_history::key_samples::{SPOTS_MAX, condense};
+    use rutile_history::metrics::PERIODS;
 
     #[test]
     fn hot_key_appears_in_its_band() {

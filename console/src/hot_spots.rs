@@ -7,7 +7,7 @@ use rutile_catalog::meta;
 use rutile_client::Client;
 use rutile_health::checks::HOT_SPOT;
 use rutile_health::{Finding, Severity};
-use rutile_monitor::keys::{self, KeyOwner};
+use rutile_history::keys::{self, KeyOwner};
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::InfoSchema;
 use serde::Deserialize;

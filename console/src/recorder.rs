@@ -14,8 +14,8 @@ use rutile_cluster::tasks::ClusterTask;
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
 use rutile_health::Finding;
-use rutile_monitor::history::{Description, HistorySample, Latencies, PERIODS, ProcessLoad, StatementTotals};
-use rutile_monitor::key_samples::Spot;
+use rutile_history::key_samples::Spot;
+use rutile_history::metrics::{Description, HistorySample, Latencies, PERIODS, ProcessLoad, StatementTotals};
 use rutile_monitor::plans;
 use rutile_monitor::statements::{Summary, Totals, statement_id};
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rutile_executor::system_tables::diagnosis::missing_index;
 use rutile_health::checks::PLAN_REGRESSION;
 use rutile_health::{Finding, Severity};
 use rutile_monitor::plans::{PlanSample, regressed_from};
@@ -45,7 +46,7 @@ fn describe(
     if current.reads.iter().any(|read| schema.permanent(&read.database, &read.table).is_none()) {
         return None;
     }
-    let remedy = match earlier.missing_index(schema) {
+    let remedy = match missing_index(earlier, schema) {
         Some(index) => format!("The earlier plan used the index {index}, which is gone or invisible."),
         None => match summary.report(true).and_then(|report| report.binding(earlier)) {
             Some(binding) => format!("To restore the earlier plan, run in that database: {binding}"),

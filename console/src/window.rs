@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use rutile_monitor::history::{HistorySample, PERIODS, Period, SLOTS};
+use rutile_history::metrics::{HistorySample, PERIODS, Period, SLOTS};
 
 use crate::units;
 

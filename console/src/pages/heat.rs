@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use rutile_error::Result;
-use rutile_monitor::key_samples::Spot;
-use rutile_monitor::keys;
+use rutile_history::key_samples::Spot;
+use rutile_history::keys;
 
 use super::PageRequest;
 use crate::{charts, heat, units};

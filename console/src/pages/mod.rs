@@ -26,8 +26,8 @@ use maud::{DOCTYPE, Markup, html};
 use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::Result;
 use rutile_executor::system_tables::diagnosis;
-use rutile_monitor::history::{HistorySample, PERIODS, Period};
-use rutile_monitor::keys;
+use rutile_history::keys;
+use rutile_history::metrics::{HistorySample, PERIODS, Period};
 use rutile_net::RemoteAddr;
 use rutile_net::client_certificate::TlsSession;
 use rutile_schema::model::InfoSchema;
@@ -147,7 +147,7 @@ impl PageQuery {
             ("search", &self.search),
             ("sort", &self.sort),
         ];
-        let mut query = form_urlencoded::Serializer::new(String::new());
+        let mut query = url::form_urlencoded::Serializer::new(String::new());
         let query = query.extend_pairs(params.into_iter().filter(|(_, value)| !value.is_empty())).finish();
         if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
     }

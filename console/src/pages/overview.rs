@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use rutile_error::Result;
 use rutile_health::Severity;
-use rutile_monitor::history::HistorySample;
+use rutile_history::metrics::HistorySample;
 
 use super::PageRequest;
 use crate::assessment::Depth;

@@ -12,8 +12,8 @@ use rutile_engine::instance::kill::KillRequest;
 use rutile_engine::instance::resource_groups::GroupUsage;
 use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::{Error, Result};
+use rutile_history::keys;
 use rutile_monitor::audit::Event;
-use rutile_monitor::keys;
 use serde::Deserialize;
 
 use super::{PageRequest, duration, moment, or_error, table};

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use rutile_cluster::records;
 use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::Result;
-use rutile_monitor::history::{Description, HistorySample, StatementTotals};
+use rutile_history::metrics::{Description, HistorySample, StatementTotals};
 use rutile_monitor::statements::statement_id;
 
 use super::{PageRequest, duration, moment, number, or_error, statements, table};

@@ -8,7 +8,7 @@ use rutile_cluster::records;
 use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::Result;
 use rutile_executor::system_tables::cluster::ListStatements;
-use rutile_monitor::history::{Description, HistorySample, StatementTotals};
+use rutile_history::metrics::{Description, HistorySample, StatementTotals};
 use rutile_monitor::statements::SummaryReport;
 
 use super::{PageQuery, PageRequest, STATEMENT, number, or_error, table};

@@ -1,5 +1,5 @@
-//! Statement monitoring: status counters, recent events, summaries, past lock waits, the history of the
-//! cluster, the slow query log and the audit log.
+//! Statement monitoring: status counters, recent events, summaries, past lock waits, the slow query log and
+//! the audit log.
 //!
 //! The session reports an [`Execution`] at the end of each statement. The results are exposed through system
 //! tables and the console.
@@ -8,9 +8,6 @@ pub mod activity;
 mod age;
 pub mod audit;
 pub mod events;
-pub mod history;
-pub mod key_samples;
-pub mod keys;
 pub mod lock_waits;
 pub mod plans;
 pub mod slow_executions;

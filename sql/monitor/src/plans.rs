@@ -9,8 +9,6 @@ use rutile_parser::lexer::Tok;
 use rutile_parser::text::editor::TokenEditor;
 use rutile_parser::text::hint_transfer::without_hints;
 use rutile_parser::{Digest, ParseOptions, parse_one};
-use rutile_schema::model::InfoSchema;
-use rutile_schema::model::binding::plain_digest;
 use serde::{Deserialize, Serialize};
 
 /// Number of plans that are kept for a statement.
@@ -91,16 +89,6 @@ impl PlanSample {
         returned.max(matched).max(1.0)
     }
 
-    /// Returns an index of the plan that has been dropped or made invisible, as `table.index`.
-    pub fn missing_index(&self, schema: &InfoSchema) -> Option<String> {
-        self.reads.iter().find_map(|read| {
-            let table = schema.permanent(&read.database, &read.table)?;
-            let exists =
-                |name: &&String| table.indexes.iter().any(|index| index.name == **name && !index.invisible);
-            Some(format!("{}.{}", read.table, read.indexes.iter().find(|name| !exists(name))?))
-        })
-    }
-
     /// Returns the `CREATE GLOBAL BINDING` that asks for this plan, given one text of the statement and the
     /// options with which that was parsed. The binding has none of its literals and comments, and is meant
     /// for a session with the default `sql_mode`.
@@ -115,6 +103,8 @@ impl PlanSample {
         hide_literals(&mut sql);
         let has_hints = add_hints(&mut sql, &self.reads);
         let hinted = sql.text(0..sql.end());
+        let plain_digest =
+            |text: &str, options| Digest::new(&without_hints(text.as_bytes(), options), options).hash();
         let is_matching = plain_digest(&hinted, ParseOptions::default()) == plain_digest(text, options);
         let binding = format!("CREATE GLOBAL BINDING USING {hinted}");
         let is_valid = parse_one(binding.as_bytes(), ParseOptions::default()).is_ok();

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, HashMap};
 
 use rutile_auth::{GlobalPrivilege, Privileges, SecurityContext};
 use rutile_error::{Error, Result};
-use rutile_monitor::history::{self, Description, PERIODS};
-use rutile_monitor::key_samples::HOT_KEYS_MAX;
-use rutile_monitor::keys::{self, KeyOwner};
+use rutile_history::key_samples::HOT_KEYS_MAX;
+use rutile_history::keys::{self, KeyOwner};
+use rutile_history::metrics::{self, Description, PERIODS};
 use rutile_monitor::lock_waits::{self, Party};
 use rutile_monitor::plans::{self, PlanSample};
 use rutile_monitor::slow_executions::OperatorRows;
 use rutile_monitor::statements::{SummaryReport, unix_micros};
+use rutile_schema::model::InfoSchema;
 use rutile_types::Datum;
 
 use super::cluster::{self, ListLockWaits, ListStatementDetails, ListStatements};
@@ -146,7 +147,8 @@ async fn statement_plans(summaries: Vec<SummaryReport>, ctx: &StatementContext) 
     let mut add = |names: Row, plans: &[PlanSample], summary: Option<&SummaryReport>| {
         let is_regression = plans::regressed_from(plans).is_some();
         for (position, plan) in plans.iter().enumerate() {
-            let restorable = summary.filter(|_| plans.len() > 1 && plan.missing_index(&ctx.schema).is_none());
+            let restorable =
+                summary.filter(|_| plans.len() > 1 && missing_index(plan, &ctx.schema).is_none());
             let values = vec![
                 yes_no(position == 0),
                 yes_no(position == 0 && is_regression),
@@ -174,7 +176,7 @@ async fn statement_plans(summaries: Vec<SummaryReport>, ctx: &StatementContext) 
 async fn statement_history(ctx: &StatementContext) -> Result<Vec<Row>> {
     let descriptions = descriptions(ctx).await?;
     let mut rows = Vec::new();
-    for sample in history::read_all(&ctx.client).await? {
+    for sample in metrics::read_all(&ctx.client).await? {
         for (id, totals) in &sample.statements {
             let Some(description) = descriptions.get(id) else { continue };
             let mut row = stored_names(description);
@@ -191,7 +193,7 @@ async fn statement_history(ctx: &StatementContext) -> Result<Vec<Row>> {
 
 async fn node_history(ctx: &StatementContext) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    for sample in history::read_all(&ctx.client).await? {
+    for sample in metrics::read_all(&ctx.client).await? {
         for (address, load) in &sample.processes {
             rows.push(vec![
                 string(address),
@@ -263,4 +265,14 @@ async fn lock_wait_history(access: &SecurityContext, ctx: &StatementContext) -> 
         rows.push(row);
     }
     rows
+}
+
+/// Returns an index of a plan that has been dropped or made invisible, as `table.index`.
+pub fn missing_index(plan: &PlanSample, schema: &InfoSchema) -> Option<String> {
+    plan.reads.iter().find_map(|read| {
+        let table = schema.permanent(&read.database, &read.table)?;
+        let exists =
+            |name: &&String| table.indexes.iter().any(|index| index.name == **name && !index.invisible);
+        Some(format!("{}.{}", read.table, read.indexes.iter().find(|name| !exists(name))?))
+    })
 }

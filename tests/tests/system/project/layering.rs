@@ -27,9 +27,10 @@ const LAYERS: &[(&str, &str)] = &[
     ("kv/client", "base client-error net proto runs"),
     ("sql/parser", "base error spatial types"),
     ("sql/auth", "base error parser"),
-    ("sql/monitor", "base parser types"),
+    ("sql/monitor", "base error parser types"),
     ("sql/schema", "auth base error expr parser proto spatial types"),
     ("sql/cluster", "base client error net proto schema types"),
+    ("sql/history", "base client cluster error expr monitor proto schema types"),
     ("sql/catalog", "auth base client cluster error expr net parser proto schema types"),
     ("sql/statistics", "base catalog client cluster error expr proto schema types"),
     ("sql/vector", "base client error expr proto schema types"),
@@ -37,8 +38,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/planner", "auth base error expr operators parser schema types"),
     (
         "sql/executor",
-        "auth base catalog client cluster error expr monitor operators parser planner proto runs schema \
-         spatial statistics types vector",
+        "auth base catalog client cluster error expr history monitor operators parser planner proto runs \
+         schema spatial statistics types vector",
     ),
     (
         "sql/ddl",
@@ -61,7 +62,8 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "console",
-        "auth backup base binlog catalog client cluster engine error health monitor net proto schema server",
+        "auth backup base binlog catalog client cluster engine error executor health history monitor net \
+         proto schema server",
     ),
     ("tools/import", "mariadb parser transfer types"),
     ("tools/migrate", "mariadb parser replication schema transfer types"),

@@ -8,11 +8,11 @@ use rutile_base::clock::now_ms;
 use rutile_client::Client;
 use rutile_cluster::records;
 use rutile_error::Result;
+use rutile_monitor::plans::PlanSample;
+use rutile_monitor::statements::BUCKET_ENDS;
 use serde::{Deserialize, Serialize};
 
 use crate::key_samples::{self, Spot};
-use crate::plans::PlanSample;
-use crate::statements::BUCKET_ENDS;
 
 /// Number of slots in a ring.
 pub const SLOTS: u64 = 90;
