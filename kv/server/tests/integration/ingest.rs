@@ -126,6 +126,7 @@ async fn upload_flushes_only_memtables_that_it_overlaps() {
     assert!(!is_flushed());
     importer.prepare(write(&store, &region, 3, 100..200), Duration::ZERO).await.unwrap();
     assert!(is_flushed());
+    drop(importer);
     store.close().await;
 }
 

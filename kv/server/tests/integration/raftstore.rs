@@ -41,6 +41,8 @@ async fn reads_return_written_values() {
     assert!(iter.seek(b"").unwrap());
     assert_eq!((iter.key(), iter.value()), (&b"b"[..], &b"2"[..]));
     assert!(!iter.next().unwrap());
+    drop(iter);
+    drop((lease, snapshot));
     store.close().await;
 }
 
