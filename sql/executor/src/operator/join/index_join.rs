@@ -176,8 +176,21 @@ fn inner_key(inner: &PhysicalPlan) -> Option<&Arc<IndexInfo>> {
 
 /// Returns whether each outer row has at most one inner row.
 fn has_unique_inner(node: &IndexJoin) -> bool {
-    group_columns(&node.inner) == Some(node.keys.len())
-        || inner_key(&node.inner).is_some_and(|key| key.unique && key.columns.len() == node.keys.len())
+    group_columns(&node.inner) == Some(node.keys.len()) || looks_up_unique_key(node)
+}
+
+fn looks_up_unique_key(node: &IndexJoin) -> bool {
+    inner_key(&node.inner).is_some_and(|key| key.unique && key.columns.len() == node.keys.len())
+}
+
+/// Returns whether unique keys limit a plan to one row of each table. Such a plan relies on no estimate.
+pub(crate) fn reads_single_rows(plan: &PhysicalPlan) -> bool {
+    match &plan.node {
+        PhysicalNode::PointGet(_) => true,
+        PhysicalNode::Project { input, .. } | PhysicalNode::Filter { input, .. } => reads_single_rows(input),
+        PhysicalNode::IndexJoin(join) => reads_single_rows(&join.outer) && looks_up_unique_key(join),
+        _ => false,
+    }
 }
 
 /// Returns the number of grouping columns if the inner side aggregates. They include the lookup keys.
@@ -266,8 +279,9 @@ impl Lookups {
             probes_with_left: true,
         };
         let tests_existence = !matches!(node.kind, JoinKind::Inner | JoinKind::Left);
+        let fallback = node.fallback.as_ref().filter(|_| !reads_single_rows(&node.outer));
         Lookups {
-            adaptive: AdaptiveJoin::new(node.fallback.as_ref(), plan, &node.outer, ctx),
+            adaptive: AdaptiveJoin::new(fallback, plan, &node.outer, ctx),
             kind: node.kind,
             keys: node.keys.clone(),
             inner: (*node.inner).clone(),
