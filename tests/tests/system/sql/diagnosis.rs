@@ -260,11 +260,15 @@ async fn check_regression(cluster: &Cluster, client: &mut Conn, reader: &mut Con
     ensure!(!report.contains("owner = 31"), "{report}");
     let binding = report.lines().find_map(|line| Some(&line[line.find("CREATE GLOBAL BINDING")?..]));
     client.query_drop(binding.context("no binding")?).await?;
-    run(client).await?;
-    let current: Option<(String, String)> = reader.query_first(PLANS).await?;
-    ensure!(
-        current.as_ref().is_some_and(|(regressed, plan)| regressed == "NO" && plan.contains("index:owner")),
-        "{current:?}"
-    );
-    Ok(())
+    // Plans are sampled by execution time, so a fast plan may take several runs to be noticed.
+    let mut current: Option<(String, String)> = None;
+    until_async("the earlier plan is the current one", async || {
+        run(client).await?;
+        current = reader.query_first(PLANS).await?;
+        Ok(current
+            .as_ref()
+            .is_some_and(|(regressed, plan)| regressed == "NO" && plan.contains("index:owner")))
+    })
+    .await
+    .with_context(|| format!("{current:?}"))
 }
