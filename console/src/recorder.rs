@@ -52,7 +52,7 @@ struct Recorder {
     swept_s: u64,
 }
 
-/// What a process has reported about its usage, and its load since the reading before.
+/// The latest usage report of a process, and its load since the previous report.
 struct Reading {
     /// The address under which the process is recorded. A node has several, of which any may fail to answer.
     address: String,

@@ -15,7 +15,7 @@ const TEXT_BYTES_MAX: usize = 1024;
 /// Time without a report after which a wait has ended. Reports come every half second.
 const SILENCE_MS_MAX: u64 = 1500;
 
-/// How a wait has ended.
+/// The outcome of a lock wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Waiting,

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 const PLANS_MAX: usize = 3;
 /// Maximum number of reads that are kept for a plan.
 const READS_MAX: usize = 20;
-/// Number of samples over which the median is taken. A new plan needs as many in a row to be judged.
+/// Number of samples over which the median is taken. A new plan is compared after this many in a row.
 pub(crate) const MEDIAN_SAMPLES: usize = 30;
 /// Number of samples that an earlier plan needs for a comparison.
 const EARLIER_SAMPLES_MIN: usize = 5;
@@ -58,7 +58,7 @@ pub struct SampledExecution {
     pub rows_matched: Option<u64>,
 }
 
-/// How a plan reads a table, as far as hints can ask for it.
+/// The properties of a table access that hints can specify.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct TableRead {
     pub database: String,

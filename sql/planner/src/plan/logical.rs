@@ -195,7 +195,7 @@ pub struct LogicalScan {
     pub join_method: Option<JoinMethod>,
     /// The table's statistics.
     pub stats: Arc<TableStats>,
-    /// What is assumed about the filters, whatever the statistics say.
+    /// The assumed selectivity of the filters, which overrides the statistics.
     pub assumed: AssumedFilters,
     /// The context in which estimates evaluate constants such as `NOW()`.
     pub eval: Arc<EvalContext>,
