@@ -12,17 +12,18 @@ use rutile_slt::schedules::{Case, Engine, Server, Verdict, case_files, replay};
 use rutile_slt::{Mode, cases_dir, files, run_file, run_file_on_cluster, run_file_on_tikv};
 use rutile_tests::deployment::selection::{SCHEDULES, SQL_CASES, select_for_cluster, select_listed};
 use rutile_tests::deployment::{BalancedCluster, Splitter};
-use rutile_tests::process::Playground;
+use rutile_tests::process::{Playground, localhost};
+use rutile_tests::proxy::Proxy;
 
 const SETTINGS: &str = "[sql]\nsecure_file_priv = \"\"\n";
 /// Number of files after which a new cluster is started, because every table leaves regions behind.
 const FILES_PER_CLUSTER: usize = 12;
 
 /// Runs every `step`th file from `first` on, one at a time, and returns the failures.
-async fn run_shard(db: &Playground, files: &[PathBuf], first: usize, step: usize) -> Vec<String> {
+async fn run_shard(port: u16, files: &[PathBuf], first: usize, step: usize) -> Vec<String> {
     let mut failures = vec![];
     for file in files.iter().skip(first).step_by(step) {
-        match run_file("127.0.0.1", db.ports.sql, file, Mode::Check).await {
+        match run_file("127.0.0.1", port, file, Mode::Check).await {
             Ok(()) => println!("ok    {}", file.display()),
             Err(e) => failures.push(format!("{}\n{e}", file.display())),
         }
@@ -42,7 +43,7 @@ async fn cases_against_one_store() -> Result<()> {
     ensure!(!files.is_empty(), "no cases found");
     let start = || Playground::start_configured(SETTINGS);
     let mut dbs = [start()?, start()?, start()?];
-    let shard = |index: usize| run_shard(&dbs[index], &files, index, dbs.len());
+    let shard = |index: usize| run_shard(dbs[index].ports.sql, &files, index, dbs.len());
     let failures = <[_; 3]>::from(tokio::join!(shard(0), shard(1), shard(2))).concat();
     ensure!(
         failures.is_empty(),
@@ -52,6 +53,27 @@ async fn cases_against_one_store() -> Result<()> {
         failures.join("\n\n")
     );
     dbs.iter_mut().try_for_each(Playground::stop)
+}
+
+/// The proxy rebuilds each session from its checkpoint after each command that leaves it free to move.
+/// `SLT_PROXY_FILTER` selects the files whose path contains it, instead of the [`SQL_CASES`].
+#[tokio::test]
+async fn cases_with_a_move_after_every_command() -> Result<()> {
+    let mut files = files(&cases_dir())?;
+    match std::env::var("SLT_PROXY_FILTER") {
+        Ok(filter) => files.retain(|file| file.to_string_lossy().contains(&filter)),
+        Err(_) => files = select_listed(files, SQL_CASES, |file, name| file.ends_with(name))?,
+    }
+    // This file reads the session's status counters, which restart in a move.
+    files.retain(|file| !file.ends_with("server/monitoring.slt"));
+    let mut db = Playground::start_configured(SETTINGS)?;
+    let proxy = Proxy::start(&[localhost(db.ports.sql)], &["--move-after-every-command"])?;
+    let failures = run_shard(proxy.port(), &files, 0, 1).await;
+    ensure!(failures.is_empty(), "{} files differ:\n{}", failures.len(), failures.join("\n\n"));
+    let moves = proxy.metric("moves_total")?;
+    println!("{} files, {moves} moves, {} failed moves", files.len(), proxy.metric("failed_moves_total")?);
+    ensure!(moves > 10 * files.len() as u64, "only {moves} moves");
+    db.stop()
 }
 
 /// All other cases run with the default of `lower_case_table_names`.

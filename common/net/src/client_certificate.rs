@@ -5,7 +5,7 @@
 //! unknown CA therefore does not keep a client from the other accounts, and COM_CHANGE_USER uses the current
 //! time and CAs.
 //!
-//! Anybody can send a certificate, so the work on an unverified certificate is linear in its size: [`parse`]
+//! Anybody can send a certificate, so the work on an unverified certificate is linear in its size: `parse`
 //! leaves its extensions undecoded, and its names are formatted only after it has been verified.
 //!
 //! Names and ciphers are spelled as by OpenSSL, so that the accounts of a MySQL server keep matching.
@@ -13,7 +13,9 @@
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
-use tokio_rustls::rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature_with_raw_key};
+use tokio_rustls::rustls::crypto::{
+    WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls13_signature_with_raw_key,
+};
 use tokio_rustls::rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -57,14 +59,14 @@ const ATTRIBUTE_NAMES: &[(&str, &str)] = &[
 ];
 
 /// The outcome of a client's TLS handshake.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct TlsSession {
     /// The protocol version, such as `TLSv1.3`.
     pub version: String,
     /// The cipher suite, such as `TLS_AES_256_GCM_SHA384` or `ECDHE-RSA-AES128-GCM-SHA256`.
     pub cipher: String,
     /// The client's certificates, which have not been verified.
-    chain: Vec<CertificateDer<'static>>,
+    pub chain: Vec<CertificateDer<'static>>,
 }
 
 /// The distinguished names of a verified certificate, such as `/C=SE/O=Example/CN=app`.
@@ -105,7 +107,7 @@ impl TlsSession {
         } else {
             let mut roots = RootCertStore::empty();
             authorities.into_iter().try_for_each(|authority| roots.add(authority.clone()))?;
-            let provider = Arc::new(ring::default_provider());
+            let provider = Arc::new(aws_lc_rs::default_provider());
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
             verifier.verify_client_cert(own, intermediates, now)?;
         }
@@ -120,7 +122,7 @@ impl TlsSession {
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
-    ring::default_provider().signature_verification_algorithms
+    aws_lc_rs::default_provider().signature_verification_algorithms
 }
 
 /// Parses a certificate without decoding its extensions. Returns `None` if it is malformed.

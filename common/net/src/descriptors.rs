@@ -33,6 +33,13 @@ pub fn for_mysql_port() -> usize {
     sixteenths(6)
 }
 
+/// Returns the maximum number of clients of a proxy. Each needs a second descriptor for its node, and some a
+/// third while they move.
+#[must_use]
+pub fn for_proxy_clients() -> usize {
+    sixteenths(6)
+}
+
 /// Returns the maximum number of connections to a gRPC or HTTP port.
 pub(crate) fn for_port() -> usize {
     sixteenths(1)

@@ -7,10 +7,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::tls;
+use crate::tls::{self, CertRole};
 
 /// A plain or TLS connection.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
@@ -40,7 +40,11 @@ pub(crate) async fn connect(address: &str, protocol: &[u8]) -> io::Result<Box<dy
 }
 
 /// Starts TLS on a stream that leads to `address`, if this process has an identity.
-pub(crate) async fn secure<S: Stream + 'static>(
+///
+/// # Errors
+///
+/// Fails if the handshake does, or if a proxy answers. Its certificate is valid only for its MySQL clients.
+pub async fn secure<S: Stream + 'static>(
     stream: S,
     address: &str,
     protocol: &[u8],
@@ -49,7 +53,12 @@ pub(crate) async fn secure<S: Stream + 'static>(
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let connector = TlsConnector::from(identity.client.clone());
-    Ok(Box::new(connector.with_alpn(vec![protocol.to_vec()]).connect(name, stream).await?))
+    let stream = connector.with_alpn(vec![protocol.to_vec()]).connect(name, stream).await?;
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    if certificate.map(CertRole::from_certificate) == Some(CertRole::Proxy) {
+        return Err(io::Error::other("the server has the certificate of a proxy"));
+    }
+    Ok(Box::new(stream))
 }
 
 /// Returns the message of the innermost error source. tonic's own message is only "transport error". A

@@ -9,6 +9,7 @@ pub mod client_certificate;
 pub mod descriptors;
 mod dial;
 pub mod http;
+pub mod logins;
 pub mod relay;
 pub mod release;
 mod rotation;
@@ -17,7 +18,7 @@ pub mod tls;
 mod vitals;
 
 pub use channel::{Dial, endpoint};
-pub use dial::{root_cause, strip_scheme, url};
+pub use dial::{Stream, root_cause, secure, strip_scheme, url};
 pub use rotation::KeyRotation;
 pub use serve::{AccessPolicy, RemoteAddr, serve, serve_all};
 pub use tls::{CertRole, ClientAuth};

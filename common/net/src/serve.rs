@@ -220,7 +220,9 @@ async fn handshake(
         .1
         .peer_certificates()
         .and_then(<[_]>::first)
-        .map_or(CertRole::Anonymous, CertRole::from_certificate);
+        .map(CertRole::from_certificate)
+        .filter(|role| *role != CertRole::Proxy)
+        .unwrap_or(CertRole::Anonymous);
     Ok((Box::new(stream), role, None))
 }
 
@@ -295,7 +297,7 @@ fn denied_response(request: &Request<Incoming>, role: CertRole, required: CertRo
     let text = match required {
         CertRole::Node => "this needs a node's certificate",
         CertRole::Admin => "this needs a node's or an administrator's certificate",
-        CertRole::Client | CertRole::Anonymous => "this needs a certificate",
+        CertRole::Client | CertRole::Proxy | CertRole::Anonymous => "this needs a certificate",
     };
     let kind = request.headers().get(header::CONTENT_TYPE);
     if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {

@@ -5,17 +5,20 @@
 //! inconsistent, for example in the middle of a rotation, the previous identity stays in use.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rutile_base::clock;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::time_provider::TimeProvider;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::ring};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::aws_lc_rs};
 
 use crate::client_certificate::{self, CertificateNames, TlsSession, deferred_verifier};
 
@@ -27,6 +30,7 @@ pub const CERTIFICATE_FILE: &str = "tls.crt";
 pub const KEY_FILE: &str = "tls.key";
 
 static CERT_DIR: OnceLock<Mutex<CertDir>> = OnceLock::new();
+static IS_INSECURE: AtomicBool = AtomicBool::new(false);
 
 /// Failure to load a certificate directory, with a one-line message for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -36,11 +40,14 @@ pub struct Error {
     reason: String,
 }
 
-/// Authorization level of a caller. Each role includes the permissions of the preceding ones.
+/// Authorization level of a caller. Each role includes the permissions of the preceding ones, except that
+/// only proxies may relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CertRole {
     /// A caller without a certificate.
     Anonymous,
+    /// May relay the sessions of MySQL clients. On all other ports it counts as anonymous.
+    Proxy,
     /// May read and write the keys that are not reserved for the SQL layer.
     Client,
     /// May inspect and administer the cluster.
@@ -57,6 +64,7 @@ impl CertRole {
         match self {
             CertRole::Node => "rutile node",
             CertRole::Admin => "rutile admin",
+            CertRole::Proxy => "rutile proxy",
             CertRole::Client | CertRole::Anonymous => "rutile client",
         }
     }
@@ -68,7 +76,10 @@ impl CertRole {
             let mut units = certificate.subject().iter_organizational_unit();
             units.any(|unit| unit.attr_value().data == role.organizational_unit().as_bytes())
         };
-        [CertRole::Node, CertRole::Admin].into_iter().find(is_named).unwrap_or(CertRole::Client)
+        [CertRole::Node, CertRole::Admin, CertRole::Proxy]
+            .into_iter()
+            .find(is_named)
+            .unwrap_or(CertRole::Client)
     }
 }
 
@@ -94,6 +105,8 @@ pub struct Identity {
     pub server: Arc<ServerConfig>,
     /// HTTP server configurations, indexed by [`ClientAuth`].
     pub(crate) http_servers: [Arc<ServerConfig>; 3],
+    /// Server configuration for the connections of proxies, which must have a certificate.
+    for_proxies: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
     certificate: CertificateDer<'static>,
     authorities: Vec<CertificateDer<'static>>,
@@ -151,6 +164,26 @@ impl Identity {
         verify_server_name(&certificate, &name).is_ok()
     }
 
+    /// Performs the handshake with a caller that claims to be a proxy. Also returns the subject of its
+    /// certificate, if that is a proxy's.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the caller has no certificate of the cluster's CAs.
+    pub async fn accept_proxy(
+        &self,
+        stream: TcpStream,
+    ) -> std::io::Result<(tokio_rustls::server::TlsStream<TcpStream>, Option<Vec<u8>>)> {
+        let stream = TlsAcceptor::from(Arc::clone(&self.for_proxies)).accept(stream).await?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let subject = certificate
+            .filter(|certificate| CertRole::from_certificate(certificate) == CertRole::Proxy)
+            .and_then(|certificate| {
+                Some(client_certificate::parse(certificate)?.subject().as_raw().to_vec())
+            });
+        Ok((stream, subject))
+    }
+
     fn from_files([authorities, chain, key]: &Files) -> Result<Identity, Box<dyn std::error::Error>> {
         let authorities = certificates(AUTHORITY_FILE, authorities)?;
         let chain = certificates(CERTIFICATE_FILE, chain)?;
@@ -161,7 +194,7 @@ impl Identity {
         let mut roots = RootCertStore::empty();
         authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
         let roots = Arc::new(roots);
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(aws_lc_rs::default_provider());
 
         let verifier = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let required = verifier().build()?;
@@ -193,6 +226,7 @@ impl Identity {
             certificate: chain[0].clone(),
             authorities,
             server: server(deferred_verifier(Vec::new()), &[])?,
+            for_proxies: server(required.clone(), &[])?,
             http_servers: [
                 http_server(required)?,
                 http_server(verifier().allow_unauthenticated().build()?)?,
@@ -230,6 +264,18 @@ pub fn install(dir: &Path) -> Result<CertRole, Error> {
 #[must_use]
 pub fn is_enabled() -> bool {
     CERT_DIR.get().is_some()
+}
+
+/// Records that the operator trusts the network (`--insecure`), so that callers on other machines need no
+/// certificate.
+pub fn trust_network() {
+    IS_INSECURE.store(true, Ordering::Relaxed);
+}
+
+/// Returns whether [`trust_network`] has been called.
+#[must_use]
+pub fn is_network_trusted() -> bool {
+    IS_INSECURE.load(Ordering::Relaxed)
 }
 
 /// Returns the identity for a new connection, reloading the files if they have changed.
@@ -271,6 +317,9 @@ pub fn verify_client(
     session: &TlsSession,
     authority_file: Option<&Path>,
 ) -> Result<CertificateNames, String> {
+    if session.chain.first().map(CertRole::from_certificate) == Some(CertRole::Proxy) {
+        return Err("the certificate is that of a proxy".to_owned());
+    }
     let authorities = match authority_file {
         Some(path) => read_authorities(path)?,
         None => identity().ok_or("no CA is trusted: set tls.ca, or pass --certs")?.authorities.clone(),

@@ -350,6 +350,17 @@ impl Client {
         Ok(parts)
     }
 
+    /// Ends the transaction of another client, whose commit has chosen this `primary` key. Returns its commit
+    /// timestamp, or `None` if it is rolled back. No request that is still on its way can change the outcome.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the outcome is unknown, because a region stays unavailable or the commit record may have been
+    /// garbage collected.
+    pub async fn decide(&self, start_ts: Timestamp, primary: &Bytes) -> Result<Option<Timestamp>> {
+        self.core.resolver.decide_in_doubt(start_ts, primary).await
+    }
+
     /// Returns all values committed for a key since `since` that have not been garbage collected, newest
     /// first.
     ///

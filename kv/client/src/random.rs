@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 thread_local! {
     static RNG: RefCell<StdRng> = RefCell::new(StdRng::from_rng(&mut rand::rng()));

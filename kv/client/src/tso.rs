@@ -208,7 +208,7 @@ mod tests {
             tokio::task::yield_now().await;
             drop(self.network.read().await);
             let failing = |left: u64| left.checked_sub(1);
-            if self.failures_left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, failing).is_ok() {
+            if self.failures_left.try_update(Ordering::SeqCst, Ordering::SeqCst, failing).is_ok() {
                 return Err(TransportError::not_sent("not leader"));
             }
             Ok(Timestamp(self.last.fetch_add(u64::from(count), Ordering::SeqCst) + u64::from(count)))

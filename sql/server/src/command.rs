@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
 use rutile_base::Reservation;
+use rutile_base::future::boxed;
 use rutile_engine::session::{OkInfo, StatementRequest};
 use rutile_error::{Error, Result};
 use rutile_monitor::status::Counter;
@@ -55,21 +56,21 @@ type CommandResult<T = AfterCommand> = std::result::Result<T, ConnectionError>;
 
 impl Conn {
     /// Handles one command. Client errors are sent as ERR packets; an error returned from here closes the
-    /// connection.
+    /// connection. The futures of the commands are boxed, so that idle connections do not hold their memory.
     pub(super) async fn command(&mut self, payload: Bytes) -> CommandResult {
         let Some(&command) = payload.first() else {
             self.error(&Error::MalformedPacket);
-            self.io.flush().await?;
+            self.io.end_response().await?;
             return Ok(AfterCommand::Continue);
         };
         let body = payload.slice(1..);
         match command {
             COM_QUIT => return Ok(AfterCommand::Close),
             COM_QUERY => match self.decode_query(body) {
-                Ok((text, attributes)) => self.run_text(text, attributes).await?,
+                Ok((text, attributes)) => boxed(|| self.run_text(text, attributes)).await?,
                 Err(error) => self.error(&error),
             },
-            COM_STMT_EXECUTE => self.execute(body).await?,
+            COM_STMT_EXECUTE => boxed(|| self.execute(body)).await?,
             COM_STMT_SEND_LONG_DATA => {
                 self.long_data(&body);
                 return Ok(AfterCommand::Continue);
@@ -85,9 +86,9 @@ impl Conn {
             COM_STMT_FETCH => Box::pin(self.fetch(&body)).await?,
             COM_CHANGE_USER => return Box::pin(self.change_user(&body)).await,
             COM_BINLOG_DUMP | COM_BINLOG_DUMP_GTID => {
-                match self.session.admit_command().await {
+                match Box::pin(self.session.admit_command()).await {
                     Ok(()) => Box::pin(self.dump(&body, command == COM_BINLOG_DUMP_GTID)).await?,
-                    Err(error) => self.send_final_error(&error).await,
+                    Err(error) => Box::pin(self.send_final_error(&error)).await,
                 }
                 return Ok(AfterCommand::Close);
             }
@@ -100,8 +101,29 @@ impl Conn {
                 self.respond_simple(command, result);
             }
         }
-        self.io.flush().await?;
+        self.io.end_response().await?;
         Ok(AfterCommand::Continue)
+    }
+
+    /// Reads a command that another server has run, and keeps only the parameter types that it binds. Returns
+    /// whether it could be read.
+    pub(super) async fn skip_command(&mut self) -> bool {
+        self.io.set_payload_bytes_max(self.session.settings().max_allowed_packet as usize);
+        let Ok(payload) = self.io.read().await else { return false };
+        if payload.first() == Some(&COM_STMT_EXECUTE) {
+            drop(self.decode_execution(&payload.slice(1..)));
+        }
+        self.save_statement(statement_of(&payload));
+        true
+    }
+
+    /// Records the state of a prepared statement for the next checkpoint.
+    pub(super) fn save_statement(&mut self, id: Option<u32>) {
+        if let Some((proxied, id)) = self.proxied.as_mut().zip(id)
+            && let Some(statement) = self.statements.get(&id)
+        {
+            proxied.on_statement_command(&self.session, id, statement);
+        }
     }
 
     /// Adds a finished command and its traffic to the session's status counters.
@@ -202,6 +224,7 @@ impl Conn {
     /// Runs one statement, or several with `CLIENT_MULTI_STATEMENTS`.
     async fn run_text(&mut self, text: Bytes, attributes: Attributes) -> CommandResult<()> {
         let mut rest = self.client_text(text);
+        let mut is_first = true;
         loop {
             let allows_multi = self.capabilities.contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
             let shape =
@@ -235,6 +258,7 @@ impl Conn {
             request.attributes = Arc::clone(&attributes);
             let end = request.text.len();
             let more = request.text.len() < rest.len();
+            request.is_whole_command = std::mem::take(&mut is_first) && !more;
             // A user of the source could hide a statement in a definition, in what only the source takes for
             // a comment. The replication job would run it with all privileges.
             if more && self.session.connection().is_applier() && !is_batched_by_applier(&statement) {
@@ -373,6 +397,7 @@ impl Conn {
             prepared: Some(id),
             cached,
             attributes: execute.attributes.into(),
+            is_whole_command: true,
             ..StatementRequest::default()
         };
         let statement = Arc::clone(&prepared.statement);
@@ -432,6 +457,9 @@ impl Conn {
         let result = match changed {
             Ok(logged_in) => {
                 self.statements.clear();
+                if let Some(proxied) = &mut self.proxied {
+                    proxied.change_user(&logged_in);
+                }
                 self.session.set_exemption(logged_in.exemption);
                 match self.session.change_user(logged_in.login).await {
                     Ok(()) => self.session.admit(logged_in.database),
@@ -452,7 +480,7 @@ impl Conn {
                 AfterCommand::Close
             }
         };
-        self.io.flush().await?;
+        self.io.end_response().await?;
         Ok(next)
     }
 
@@ -492,6 +520,14 @@ impl Conn {
     pub(super) fn with_more(mut ok: OkInfo, more: bool) -> OkInfo {
         ok.status.set(StatusFlags::SERVER_MORE_RESULTS_EXISTS, more);
         ok
+    }
+}
+
+/// Returns the id of the prepared statement to which a command may add state.
+pub(super) fn statement_of(payload: &[u8]) -> Option<u32> {
+    match payload {
+        [COM_STMT_EXECUTE | COM_STMT_SEND_LONG_DATA, body @ ..] => PayloadReader::new(body).u32().ok(),
+        _ => None,
     }
 }
 
@@ -539,6 +575,6 @@ mod tests {
 
     #[test]
     fn future_of_a_command_is_small() {
-        assert_sizes(&[("command", size_of_future(&|(conn, payload)| Conn::command(conn, payload)), 2600)]);
+        assert_sizes(&[("command", size_of_future(&|(conn, payload)| Conn::command(conn, payload)), 1200)]);
     }
 }

@@ -18,6 +18,8 @@ mod login;
 mod packet;
 mod params;
 mod point_read;
+mod proxy;
+mod proxy_link;
 mod proxy_protocol;
 mod response;
 mod resultset;
@@ -25,7 +27,7 @@ mod run;
 pub mod status;
 pub mod status_port;
 mod timeline;
-mod tls;
+pub mod tls;
 mod wait_limits;
 
 use std::net::SocketAddr;
@@ -95,6 +97,8 @@ pub(crate) struct Shared {
     instance: Arc<Instance>,
     tls: Option<TlsAcceptor>,
     auth: Arc<AuthState>,
+    leases: proxy::Leases,
+    cluster_key: proxy_link::seal::ClusterKey,
 }
 
 /// A running SQL server.
@@ -182,7 +186,13 @@ impl Server {
                 tracing::error!(%error, "cannot enable the binary log: retry with SET GLOBAL rutile_binlog = ON");
             }
             instance.client.wait_out_stalls();
-            let shared = Arc::new(Shared { instance, tls, auth: Arc::default() });
+            let shared = Arc::new(Shared {
+                instance,
+                tls,
+                auth: Arc::default(),
+                leases: Default::default(),
+                cluster_key: Default::default(),
+            });
             let connections = TaskTracker::new();
             let acceptor =
                 supervisor::spawn("sql-listener", accept(Arc::clone(&shared), listener, connections.clone()));

@@ -11,9 +11,8 @@ use futures::FutureExt;
 use mysql_common::constants::CapabilityFlags;
 use rutile_auth::password::verify;
 use rutile_auth::{Account, AccountName, AuthPlugin};
-use rutile_engine::instance::account_usage::ConnectionGuard;
+use rutile_engine::instance::account_usage::{Arrival, ConnectionGuard};
 use rutile_engine::instance::connection::ConnectionHandle;
-use rutile_engine::instance::logins::source_of;
 use rutile_engine::instance::{VERSION, now_micros};
 use rutile_engine::replica::Applier;
 use rutile_engine::session::Login;
@@ -21,6 +20,8 @@ use rutile_engine::session::outage::Exemption;
 use rutile_engine::variables::{lookup, value_in};
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
+use rutile_net::logins::source_of;
+use rutile_proxy::protocol::Hello;
 use rutile_types::Charset;
 use tokio::sync::Semaphore;
 
@@ -56,6 +57,23 @@ pub struct LoggedIn {
     pub database: Option<String>,
     /// The compression that starts after the response to a new connection's login.
     pub compression: Option<Algorithm>,
+    /// The stored hash of the password that the client has proved to know. It is empty if there is none.
+    pub password_hash: Vec<u8>,
+    pub attributes: Vec<(String, String)>,
+}
+
+/// A proxy that has answered the greeting.
+pub struct Caller {
+    pub hello: Hello,
+    pub address: SocketAddr,
+    /// Whether a load balancer has sent a PROXY protocol header for it.
+    pub is_forwarded: bool,
+}
+
+/// Who has answered the greeting.
+pub enum Greeted {
+    Client(LoggedIn),
+    Proxy(Caller),
 }
 
 /// Performs the handshake and authentication within `connect_timeout`. Sets `charset` to the client's as soon
@@ -70,7 +88,7 @@ pub async fn log_in(
     connection: &ConnectionHandle,
     peer: SocketAddr,
     charset: &mut Charset,
-) -> Result<LoggedIn, ExchangeError> {
+) -> Result<Greeted, ExchangeError> {
     let login = connection.ended.run_until_cancelled(log_in_untimed(shared, io, connection, peer, charset));
     match shared.instance.client.timeout(connect_timeout(shared), login.boxed()).await {
         Some(result) => result.unwrap_or(Err(ExchangeError::Disconnected)),
@@ -102,7 +120,8 @@ pub async fn log_in_applier(
     }
     response.user = APPLIER_USER.to_owned();
     let account = AccountName::new(APPLIER_USER, "");
-    let authenticated = Authenticated { account, password_expired: false, connection_guard: None };
+    let authenticated =
+        Authenticated { account, password_expired: false, connection_guard: None, password_hash: Vec::new() };
     let capabilities = response.capabilities & offered;
     Ok(logged_in(io, response, authenticated, capabilities, ""))
 }
@@ -118,18 +137,25 @@ async fn log_in_untimed(
     connection: &ConnectionHandle,
     peer: SocketAddr,
     charset: &mut Charset,
-) -> Result<LoggedIn, ExchangeError> {
+) -> Result<Greeted, ExchangeError> {
     let nonce = random_nonce();
     let algorithms = value_in(&shared.instance.globals(), lookup("protocol_compression_algorithms")?);
-    let algorithms = algorithms.as_str();
+    // A proxy must know where each command ends.
+    let algorithms = if io.is_proxied() { "uncompressed" } else { algorithms.as_str() };
     let mut offered = SERVER_CAPABILITIES | Algorithm::capabilities(algorithms);
     offered.set(CapabilityFlags::CLIENT_SSL, shared.tls.is_some());
     io.write(&greeting(VERSION, connection.id, &nonce, DEFAULT_PLUGIN, offered));
     io.flush().await?;
-    let client = client_address(shared, io, peer).await?;
+    let forwarded = forwarded_address(shared, io, peer).await?;
+    let client = forwarded.unwrap_or(peer);
     let host = &host_name(client);
     connection.set_host(format!("{host}:{}", client.port()));
-    let mut response = HandshakeResponse::decode(&io.read().await?)?;
+    let packet = io.read().await?;
+    if let Some(hello) = Hello::decode(&packet).filter(|_| !io.is_proxied()) {
+        connection.has_answered.store(true, Ordering::Relaxed);
+        return Ok(Greeted::Proxy(Caller { hello, address: peer, is_forwarded: forwarded.is_some() }));
+    }
+    let mut response = HandshakeResponse::decode(&packet)?;
     connection.has_answered.store(true, Ordering::Relaxed);
     if response.wants_tls {
         let Some(acceptor) = &shared.tls else { return Err(Error::BadHandshake.into()) };
@@ -140,30 +166,73 @@ async fn log_in_untimed(
         }
     }
     *charset = response.charset();
-    let must_encrypt =
-        shared.instance.globals().get("require_secure_transport").is_some_and(|value| value.is_on());
-    if must_encrypt && !io.is_tls() {
-        return Err(Error::SecureTransportRequired.into());
-    }
+    check_transport(shared, io)?;
     let capabilities = response.capabilities & offered;
     let compression = Algorithm::negotiate(algorithms, response.capabilities, response.zstd_level)?;
     let exemption = Exemption::of_login(&shared.instance.catalog, &response.user, host).await?;
     let authenticated = authenticate(shared, io, &response, host, Some(nonce)).await?;
     connection.set_attributes(&response.attributes);
-    Ok(LoggedIn { compression, exemption, ..logged_in(io, response, authenticated, capabilities, host) })
+    let logged_in = logged_in(io, response, authenticated, capabilities, host);
+    Ok(Greeted::Client(LoggedIn { compression, exemption, ..logged_in }))
 }
 
-/// Returns the client's address, which a trusted proxy may send before the first packet.
-async fn client_address(shared: &Shared, io: &mut PacketIo, peer: SocketAddr) -> std::io::Result<SocketAddr> {
+fn check_transport(shared: &Shared, io: &PacketIo) -> Result<()> {
+    let must_encrypt =
+        shared.instance.globals().get("require_secure_transport").is_some_and(|value| value.is_on());
+    if must_encrypt && !io.is_tls() { Err(Error::SecureTransportRequired) } else { Ok(()) }
+}
+
+/// Checks the login of a session that has logged in as `account` on another server. `is_sessions_password` recognizes
+/// the stored hash of the password that it has used.
+///
+/// # Errors
+///
+/// Fails if the same login would be rejected now, or would match another account.
+pub fn log_in_again(
+    shared: &Shared,
+    io: &PacketIo,
+    response: HandshakeResponse,
+    host: &str,
+    account: &AccountName,
+    is_sessions_password: impl Fn(&[u8]) -> bool,
+) -> Result<LoggedIn> {
+    check_transport(shared, io)?;
+    let denied =
+        || Error::AccessDenied { user: response.user.clone(), host: host.to_owned(), using_password: "YES" };
+    let authenticated = if shared.instance.config.skip_grant_tables {
+        without_grant_tables(host).filter(|root| root.account == *account).ok_or_else(denied)?
+    } else {
+        let schema = shared.instance.catalog.snapshot();
+        let accounts = schema.accounts();
+        let matched = accounts.find(&response.user, host);
+        let matched =
+            matched.filter(|found| found.name == *account && accounts.allows_login_from(found, host));
+        let account = matched.ok_or_else(denied)?;
+        let hash = [&account.auth]
+            .into_iter()
+            .chain(account.password_hashes())
+            .find(|hash| is_sessions_password(hash));
+        admit(shared, account, hash.ok_or_else(denied)?.clone(), &response, host, io, Arrival::Resumption)?
+    };
+    let capabilities = response.capabilities;
+    Ok(logged_in(io, response, authenticated, capabilities, host))
+}
+
+/// Returns the client's address, if a trusted load balancer sends it before the first packet.
+async fn forwarded_address(
+    shared: &Shared,
+    io: &mut PacketIo,
+    peer: SocketAddr,
+) -> std::io::Result<Option<SocketAddr>> {
     if !shared.instance.config.proxy_protocol_networks.iter().any(|network| network.contains(peer.ip())) {
-        return Ok(peer);
+        return Ok(None);
     }
     let source = io.read_proxy_header().await.inspect_err(|error| {
         if error.kind() == std::io::ErrorKind::InvalidData {
             tracing::warn!(%peer, %error, "connection rejected");
         }
     })?;
-    Ok(source.map_or(peer, |source| proxy_protocol::client_address(peer, source)))
+    Ok(source.map(|source| proxy_protocol::client_address(peer, source)))
 }
 
 /// Returns the host by which accounts match a client.
@@ -199,6 +268,8 @@ fn logged_in(
         exemption: Exemption::default(),
         database: response.database,
         compression: None,
+        password_hash: authenticated.password_hash,
+        attributes: response.attributes,
     }
 }
 
@@ -263,19 +334,7 @@ async fn challenge(
         using_password: if auth_data.is_empty() || auth_data == [0] { "NO" } else { "YES" },
     };
     if shared.instance.config.skip_grant_tables {
-        // A password does not help other clients, because this mode checks no privileges either.
-        if host != "localhost" {
-            tracing::warn!(
-                host,
-                "login rejected: skip-grant-tables admits only clients on the loopback interface"
-            );
-            return Err(access_denied(&response.auth).into());
-        }
-        return Ok(Authenticated {
-            account: Account::root().name,
-            password_expired: false,
-            connection_guard: None,
-        });
+        return without_grant_tables(host).ok_or_else(|| access_denied(&response.auth).into());
     }
     let schema = shared.instance.catalog.snapshot();
     let accounts = schema.accounts();
@@ -313,7 +372,7 @@ async fn challenge(
         };
         shared.instance.failed_logins.record(&account.name, host, is_empty(&auth_data)).await?;
         return if is_empty(&auth_data) {
-            admit(shared, &account, response, host, io)
+            Ok(admit(shared, &account, Vec::new(), response, host, io, Arrival::Login)?)
         } else {
             Err(access_denied(&auth_data).into())
         };
@@ -326,11 +385,28 @@ async fn challenge(
     };
     let verified = verify_password(shared, io, host, &account, &nonce, &auth_data).await?;
     let Some(account) = matched else { return Err(access_denied(&auth_data).into()) };
-    shared.instance.failed_logins.record(&account.name, host, verified).await?;
-    if !verified {
-        return Err(access_denied(&auth_data).into());
+    shared.instance.failed_logins.record(&account.name, host, verified.is_some()).await?;
+    let password_hash = verified.ok_or_else(|| access_denied(&auth_data))?;
+    Ok(admit(shared, account, password_hash, response, host, io, Arrival::Login)?)
+}
+
+/// Admits a client under `skip-grant-tables`. A password does not help other clients, because this mode checks no
+/// privileges either.
+fn without_grant_tables(host: &str) -> Option<Authenticated> {
+    if host != "localhost" {
+        tracing::warn!(
+            host,
+            "login rejected: skip-grant-tables admits only clients on the loopback interface"
+        );
+        return None;
     }
-    admit(shared, account, response, host, io)
+    let account = Account::root().name;
+    Some(Authenticated {
+        account,
+        password_expired: false,
+        connection_guard: None,
+        password_hash: Vec::new(),
+    })
 }
 
 /// An authenticated account.
@@ -339,6 +415,7 @@ struct Authenticated {
     /// Whether the password has expired, so the session may only change it.
     password_expired: bool,
     connection_guard: Option<ConnectionGuard>,
+    password_hash: Vec<u8>,
 }
 
 /// Applies the checks that follow password verification: account lock, TLS, password expiration and
@@ -346,20 +423,22 @@ struct Authenticated {
 fn admit(
     shared: &Shared,
     account: &Account,
+    password_hash: Vec<u8>,
     response: &HandshakeResponse,
     host: &str,
     io: &PacketIo,
-) -> Result<Authenticated, ExchangeError> {
+    arrival: Arrival,
+) -> Result<Authenticated> {
     if account.locked {
         let user = &response.user;
-        return Err(Error::AccountHasBeenLocked { user: user.clone(), host: host.to_owned() }.into());
+        return Err(Error::AccountHasBeenLocked { user: user.clone(), host: host.to_owned() });
     }
     if let Err(reason) = shared.instance.check_tls(account, io.tls_session().as_ref()) {
         tracing::warn!(user = response.user, host, reason, "login rejected by the account's REQUIRE clause");
         let using_password = if account.auth.is_empty() { "NO" } else { "YES" };
         let user = response.user.clone();
         let host = host.to_owned();
-        return Err(Error::AccessDenied { user, host, using_password }.into());
+        return Err(Error::AccessDenied { user, host, using_password });
     }
     let globals = shared.instance.globals();
     let lifetime_days = globals.get("default_password_lifetime").map_or(0, |days| days.as_u64());
@@ -367,12 +446,12 @@ fn admit(
     if password_expired
         && !response.capabilities.contains(CapabilityFlags::CLIENT_CAN_HANDLE_EXPIRED_PASSWORDS)
     {
-        return Err(Error::MustChangePasswordLogin.into());
+        return Err(Error::MustChangePasswordLogin);
     }
     let connections_max = globals.get("max_user_connections").map_or(0, |max| max.as_u64());
     let connection_guard =
-        shared.instance.account_limiter.connect(account, connections_max, Instant::now())?;
-    Ok(Authenticated { account: account.name.clone(), password_expired, connection_guard })
+        shared.instance.account_limiter.connect(account, arrival, connections_max, Instant::now())?;
+    Ok(Authenticated { account: account.name.clone(), password_expired, connection_guard, password_hash })
 }
 
 /// Sends an AuthSwitchRequest with a new challenge and reads the response.
@@ -392,6 +471,7 @@ async fn switch_auth_plugin(
     Ok((nonce, io.read().await?))
 }
 
+/// Returns the stored hash of the account's password that the client knows, which is empty if it needs none.
 async fn verify_password(
     shared: &Shared,
     io: &mut PacketIo,
@@ -399,16 +479,16 @@ async fn verify_password(
     account: &Account,
     nonce: &[u8; NONCE_BYTES],
     auth_data: &Bytes,
-) -> Result<bool, ExchangeError> {
+) -> Result<Option<Vec<u8>>, ExchangeError> {
     if account.auth.is_empty() {
-        return Ok(auth_data.is_empty() || auth_data[..] == [0]);
+        return Ok((auth_data.is_empty() || auth_data[..] == [0]).then(Vec::new));
     }
     match account.plugin {
         AuthPlugin::NativePassword => {
-            let verify = |stored: &Vec<u8>| {
+            let verify = |stored: &&Vec<u8>| {
                 std::str::from_utf8(stored).is_ok_and(|stored| native_verify(stored, nonce, auth_data))
             };
-            Ok(account.password_hashes().any(verify))
+            Ok(account.password_hashes().find(verify).cloned())
         }
         AuthPlugin::CachingSha2Password => {
             verify_caching_sha2(shared, io, host, account, nonce, auth_data).await
@@ -416,8 +496,10 @@ async fn verify_password(
         AuthPlugin::Sha256Password => {
             let password = cleartext_password(shared, io, host, nonce, auth_data.to_vec()).await?;
             let account = Account::clone(account);
-            run_blocking(host, move || account.password_hashes().any(|stored| verify(stored, &password)))
-                .await
+            run_blocking(host, move || {
+                account.password_hashes().find(|stored| verify(stored, &password)).cloned()
+            })
+            .await
         }
     }
 }
@@ -429,16 +511,14 @@ async fn verify_caching_sha2(
     account: &Account,
     nonce: &[u8; NONCE_BYTES],
     auth_data: &Bytes,
-) -> Result<bool, ExchangeError> {
+) -> Result<Option<Vec<u8>>, ExchangeError> {
     if auth_data.is_empty() || auth_data[..] == [0] {
-        return Ok(false);
+        return Ok(None);
     }
-    if account
-        .password_hashes()
-        .any(|stored| shared.auth.verify_cached(stored, nonce, auth_data) == Some(true))
-    {
+    let is_cached = |stored: &&Vec<u8>| shared.auth.verify_cached(stored, nonce, auth_data) == Some(true);
+    if let Some(stored) = account.password_hashes().find(is_cached) {
         io.write(&FAST_AUTH_SUCCESS);
-        return Ok(true);
+        return Ok(Some(stored.clone()));
     }
     io.write(&PERFORM_FULL_AUTHENTICATION);
     io.flush().await?;
@@ -446,8 +526,10 @@ async fn verify_caching_sha2(
     let password = cleartext_password(shared, io, host, nonce, packet).await?;
     let auth = Arc::clone(&shared.auth);
     let account = Account::clone(account);
-    run_blocking(host, move || account.password_hashes().any(|stored| auth.verify_full(stored, &password)))
-        .await
+    run_blocking(host, move || {
+        account.password_hashes().find(|stored| auth.verify_full(stored, &password)).cloned()
+    })
+    .await
 }
 
 /// Returns the client's password, which is sent in cleartext over TLS and RSA-encrypted otherwise.

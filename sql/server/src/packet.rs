@@ -10,6 +10,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -22,6 +23,7 @@ use tokio_rustls::server::TlsStream;
 use super::compression::{Algorithm, FRAME_DATA_BYTES_MAX, FRAME_HEADER_BYTES, FrameCodec, FrameHeader};
 use super::error::PacketError;
 use super::input_memory::InputMemory;
+use super::proxy_link::Link;
 use super::proxy_protocol;
 use super::wait_limits::WaitLimits;
 
@@ -44,15 +46,19 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
 enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
+    /// A proxy relays the connection.
+    Proxied(Arc<Link>),
     /// A placeholder during the TLS upgrade.
     Upgrading,
 }
 
 impl Stream {
-    async fn read_buf(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
+    /// Reads into the spare capacity of `buffer`. A proxied connection reads no more than `needed` bytes.
+    async fn read_buf(&mut self, buffer: &mut BytesMut, needed: usize) -> io::Result<usize> {
         match self {
             Stream::Plain(stream) => stream.read_buf(buffer).await,
             Stream::Tls(stream) => stream.read_buf(buffer).await,
+            Stream::Proxied(link) => Box::pin(link.read(buffer, needed)).await,
             Stream::Upgrading => Ok(0),
         }
     }
@@ -69,8 +75,10 @@ impl Stream {
             // Do not trust the announced length: grow the buffer by doubling as data arrives.
             buffer.reserve(missing.min(buffer.len().max(READ_BYTES)));
             let read = match limits {
-                Some(limits) => Box::pin(limits.run(limits.read_timeout, self.read_buf(buffer))).await?,
-                None => self.read_buf(buffer).await?,
+                Some(limits) => {
+                    Box::pin(limits.run(limits.read_timeout, self.read_buf(buffer, missing))).await?
+                }
+                None => self.read_buf(buffer, missing).await?,
             };
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -83,12 +91,15 @@ impl Stream {
     async fn write_rest(&mut self, bytes: &[u8], written: &mut usize, limits: &WaitLimits) -> io::Result<()> {
         loop {
             let rest = &bytes[*written..];
+            if rest.is_empty() && matches!(self, Stream::Plain(_)) {
+                return Ok(());
+            }
             let step = async {
                 match self {
-                    Stream::Plain(_) if rest.is_empty() => Ok(0),
                     Stream::Plain(stream) => stream.write(rest).await,
                     Stream::Tls(stream) if rest.is_empty() => stream.flush().await.map(|()| 0),
                     Stream::Tls(stream) => stream.write(rest).await,
+                    Stream::Proxied(link) => Box::pin(link.write(rest)).await,
                     Stream::Upgrading => Err(io::ErrorKind::NotConnected.into()),
                 }
             };
@@ -191,8 +202,17 @@ pub struct PacketIo {
 impl PacketIo {
     /// Wraps a fresh connection; `payload_bytes_max` bounds what the client may send.
     pub fn new(stream: TcpStream, payload_bytes_max: usize, limits: WaitLimits) -> PacketIo {
+        PacketIo::with_stream(Stream::Plain(stream), payload_bytes_max, limits)
+    }
+
+    /// Like [`PacketIo::new`], for the session of a proxy.
+    pub fn proxied(link: Arc<Link>, payload_bytes_max: usize, limits: WaitLimits) -> PacketIo {
+        PacketIo::with_stream(Stream::Proxied(link), payload_bytes_max, limits)
+    }
+
+    fn with_stream(stream: Stream, payload_bytes_max: usize, limits: WaitLimits) -> PacketIo {
         PacketIo {
-            stream: Stream::Plain(stream),
+            stream,
             limits,
             is_idle: false,
             frames: None,
@@ -205,6 +225,19 @@ impl PacketIo {
             packet_start: 0,
             response_sequence: None,
             traffic: (0, 0),
+        }
+    }
+
+    /// Returns whether a proxy relays the connection.
+    pub fn is_proxied(&self) -> bool {
+        matches!(self.stream, Stream::Proxied(_))
+    }
+
+    /// Returns the socket of an unencrypted connection, unless input is buffered.
+    pub fn into_socket(self) -> Option<TcpStream> {
+        match self.stream {
+            Stream::Plain(socket) if self.input.is_empty() => Some(socket),
+            _ => None,
         }
     }
 
@@ -424,6 +457,31 @@ impl PacketIo {
         Ok(())
     }
 
+    /// Like [`PacketIo::flush`], at the end of a response. On a proxied connection, the next checkpoint carries the
+    /// output instead; see [`PacketIo::take_end_of_response`].
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`PacketIo::flush`] does.
+    pub async fn end_response(&mut self) -> io::Result<()> {
+        if self.is_proxied() { Ok(()) } else { self.flush().await }
+    }
+
+    /// Returns the end of the buffered output, and sends as much before it as a frame has no room for.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`PacketIo::flush`] does.
+    pub async fn take_end_of_response(&mut self) -> io::Result<Bytes> {
+        let start = self.out.len().saturating_sub(2 * OUT_BYTES_MAX).max(self.flushed);
+        if start > self.flushed {
+            Box::pin(self.stream.write_rest(&self.out[..start], &mut self.flushed, &self.limits)).await?;
+        }
+        self.traffic.1 += self.out.len() as u64;
+        self.flushed = 0;
+        Ok(Bytes::from(std::mem::take(&mut self.out)).slice(start..))
+    }
+
     /// Upgrades the stream to TLS. The input buffer must be empty, because any bytes after the SSL request
     /// belong to the TLS handshake.
     ///
@@ -431,7 +489,11 @@ impl PacketIo {
     ///
     /// Fails if input is buffered, the stream already uses TLS, or the TLS handshake fails.
     pub async fn upgrade_to_tls(&mut self, acceptor: &TlsAcceptor) -> io::Result<()> {
-        if !self.input.is_empty() {
+        // The proxy has done that.
+        if self.is_proxied() && self.is_tls() {
+            return Ok(());
+        }
+        if !self.input.is_empty() || self.is_proxied() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "data before the TLS handshake"));
         }
         let Stream::Plain(plain) = std::mem::replace(&mut self.stream, Stream::Upgrading) else {
@@ -441,15 +503,18 @@ impl PacketIo {
         Ok(())
     }
 
-    /// Whether the stream is encrypted.
+    /// Whether the client's connection is encrypted.
     pub fn is_tls(&self) -> bool {
-        matches!(self.stream, Stream::Tls(_))
+        self.tls_session().is_some()
     }
 
     /// The outcome of the TLS handshake, if the stream is encrypted.
     pub fn tls_session(&self) -> Option<TlsSession> {
-        let Stream::Tls(stream) = &self.stream else { return None };
-        TlsSession::of(stream.get_ref().1)
+        match &self.stream {
+            Stream::Tls(stream) => TlsSession::of(stream.get_ref().1),
+            Stream::Proxied(link) => link.client_tls(),
+            Stream::Plain(_) | Stream::Upgrading => None,
+        }
     }
 
     /// Completes when the client closes the connection or the stream fails. Cancel-safe.
@@ -459,6 +524,7 @@ impl PacketIo {
         let socket = match &self.stream {
             Stream::Plain(stream) => stream,
             Stream::Tls(stream) => stream.get_ref().0,
+            Stream::Proxied(link) => return Box::pin(link.closed()).await,
             Stream::Upgrading => return,
         };
         let mut byte = [0u8; 1];
@@ -473,7 +539,7 @@ impl PacketIo {
         loop {
             self.input.clear();
             self.input.reserve(READ_BYTES);
-            if !self.stream.read_buf(&mut self.input).await.is_ok_and(|read| read > 0) {
+            if !self.stream.read_buf(&mut self.input, READ_BYTES).await.is_ok_and(|read| read > 0) {
                 return;
             }
         }
@@ -487,7 +553,7 @@ impl PacketIo {
             while remaining > 0 {
                 self.input.clear();
                 self.input.reserve(READ_BYTES);
-                match self.stream.read_buf(&mut self.input).await {
+                match self.stream.read_buf(&mut self.input, READ_BYTES).await {
                     Ok(read) if read > 0 => remaining = remaining.saturating_sub(read),
                     _ => return,
                 }
@@ -502,6 +568,7 @@ impl PacketIo {
             Stream::Plain(stream) => stream.shutdown().await,
             // This writes an alert, which a stalled client does not take.
             Stream::Tls(stream) => self.limits.run(DRAIN_TIME_MAX, stream.shutdown()).await,
+            Stream::Proxied(link) => return Box::pin(link.close()).await,
             Stream::Upgrading => Ok(()),
         };
     }
@@ -561,7 +628,7 @@ mod tests {
         drop(client);
         io.begin_command(InputMemory::default());
         assert_eq!(&io.read().await.unwrap()[..], b"\x03DO 1234");
-        assert_eq!(io.stream.read_buf(&mut BytesMut::new()).await.unwrap(), 0, "one read takes both");
+        assert_eq!(io.stream.read_buf(&mut BytesMut::new(), 1).await.unwrap(), 0, "one read takes both");
         assert!(io.closed().now_or_never().is_none());
     }
 

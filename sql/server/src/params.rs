@@ -26,6 +26,24 @@ pub struct BoundTypes {
 }
 
 impl BoundTypes {
+    /// Returns the serialized form, for a checkpoint.
+    pub fn save(&self) -> Vec<u8> {
+        let BoundTypes { types, names } = self;
+        let types: Vec<(u8, bool)> =
+            types.iter().map(|ParamType { tp, unsigned }| (*tp as u8, *unsigned)).collect();
+        serde_json::to_vec(&(types, names)).expect("the types have no maps")
+    }
+
+    /// Decodes what [`BoundTypes::save`] has returned. Nothing stands for no types.
+    pub fn restore(saved: &[u8]) -> Option<BoundTypes> {
+        if saved.is_empty() {
+            return Some(BoundTypes::default());
+        }
+        let (types, names): (Vec<(u8, bool)>, _) = serde_json::from_slice(saved).ok()?;
+        let restore = |(tp, unsigned)| Some(ParamType { tp: ColumnType::try_from(tp).ok()?, unsigned });
+        Some(BoundTypes { types: types.into_iter().map(restore).collect::<Option<_>>()?, names })
+    }
+
     fn is_date(&self, index: usize) -> bool {
         self.types.get(index).is_some_and(|ty| ty.tp == ColumnType::MYSQL_TYPE_DATE)
     }

@@ -155,25 +155,33 @@ async fn gc_metrics(instance: &Instance) -> Vec<MetricFamily> {
     .concat()
 }
 
-/// Returns the metrics of the replication job. They are omitted if there is none, or the cluster does not
-/// respond in time.
+/// Returns the metrics of the replication job. Without a job, or if the cluster does not respond in time, the
+/// gauges are NaN and the counters are omitted.
 async fn replica_metrics(instance: &Instance) -> Vec<MetricFamily> {
-    let read = tokio::time::timeout(Duration::from_secs(1), replica::status(instance, None));
-    let Ok(Ok(Some(status))) = read.await else { return Vec::new() };
-    let report = &status.report;
-    [
-        gauge("replica_running", "Whether the replication job is running", status.is_running().into()),
-        gauge("replica_connected", "Whether its source answers", report.source.is_some().into()),
-        gauge("replica_copied_ratio", "Progress of its initial copy", status.copy_percent() as f64 / 100.0),
-        gauge("replica_lag_seconds", "Its lag", report.lag_s.map_or(f64::NAN, |lag_s| lag_s as f64)),
-        counter(
+    let read = tokio::time::timeout(Duration::from_secs(1), replica::status(instance, None)).await;
+    let status = read.ok().and_then(Result::ok).flatten();
+    let job = status.as_ref();
+    let job_gauge = |name, help, value: Option<f64>| gauge(name, help, value.unwrap_or(f64::NAN));
+    let is_running = job.map(|job| job.is_running().into());
+    let is_connected = job.map(|job| job.report.source.is_some().into());
+    let copied_ratio = job.map(|job| job.copy_percent() as f64 / 100.0);
+    let lag_s = job.and_then(|job| job.report.lag_s).map(|lag_s| lag_s as f64);
+    let mut families = vec![
+        job_gauge("replica_running", "Whether the replication job is running", is_running),
+        job_gauge("replica_connected", "Whether its source answers", is_connected),
+        job_gauge("replica_copied_ratio", "Progress of its copy", copied_ratio),
+        job_gauge("replica_lag_seconds", "Its lag", lag_s),
+    ];
+    if let Some(report) = job.map(|job| &job.report) {
+        let transactions = report.applied_transactions;
+        families.push(counter(
             "replica_transactions_total",
             "Transactions that it has applied",
-            report.applied_transactions,
-        ),
-        counter("replica_rows_total", "Row changes that it has applied", report.applied_rows),
-    ]
-    .concat()
+            transactions,
+        ));
+        families.push(counter("replica_rows_total", "Row changes that it has applied", report.applied_rows));
+    }
+    families.concat()
 }
 
 fn job_metrics(instance: &Instance) -> Vec<MetricFamily> {
@@ -226,7 +234,7 @@ fn report_health(instance: &Instance, findings: &mut Vec<Finding>) {
 
 /// Returns the name of the check that keeps the process from taking new clients, if any. A drain comes first,
 /// because it is final.
-fn unready_state() -> Option<String> {
+pub(crate) fn unready_state() -> Option<String> {
     let failed = rutile_health::local_findings().into_iter().filter(|finding| finding.fails_ready);
     failed.map(|finding| finding.check).min_by_key(|check| check != checks::DRAINING.name)
 }

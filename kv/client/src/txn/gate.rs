@@ -2,6 +2,8 @@
 //! of its schema lease.
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
 
 /// Decides up to which timestamp a transaction may commit.
@@ -21,4 +23,11 @@ pub trait CommitGate: Send + Sync {
     /// lock, or of sending another prewrite request of a two-phase commit. A large transaction also gives up
     /// instead of committing its primary key.
     fn is_cancelled(&self) -> bool;
+
+    /// Returns a wait that must precede the first prewrite, if there is one. Unless it ends with true, the
+    /// commit fails with `Cancelled`. With the arguments, [`Client::decide`](crate::Client::decide) can find the
+    /// outcome if this client dies.
+    fn permit(&self, _start_ts: Timestamp, _primary: &Bytes) -> Option<BoxFuture<'_, bool>> {
+        None
+    }
 }

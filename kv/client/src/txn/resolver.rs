@@ -213,6 +213,21 @@ impl LockResolver {
         }
     }
 
+    /// Like [`LockResolver::decide`], for a transaction that may have committed. A missing record proves a
+    /// rollback only above the GC safe point.
+    ///
+    /// # Errors
+    ///
+    /// Also fails with `Aborted` if the commit record may have been removed.
+    pub async fn decide_in_doubt(&self, start_ts: Timestamp, primary: &Bytes) -> Result<Option<Timestamp>> {
+        let outcome = self.decide(start_ts, primary, Backoff::READ_MS).await?;
+        if outcome.is_none() && start_ts < self.cluster.pd().gc_safe_point().await? {
+            let message = "garbage collection may have removed the commit record".to_owned();
+            return Err(Error::Aborted { start_ts: start_ts.0, message });
+        }
+        Ok(outcome)
+    }
+
     /// Returns whether the transaction of a lock has committed, without resolving the lock.
     ///
     /// # Errors

@@ -58,7 +58,7 @@ impl UsageGuard {
     /// Increments the counter, unless it has reached `max`.
     fn new(counter: &Arc<AtomicU64>, max: u64) -> Option<UsageGuard> {
         counter
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| (used < max).then_some(used + 1))
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |used| (used < max).then_some(used + 1))
             .ok()?;
         Some(UsageGuard(Arc::clone(counter)))
     }

@@ -51,6 +51,14 @@ fn increment(counter: &mut u64, max: u64, user: &str, resource: &str) -> Result<
     Ok(())
 }
 
+/// The way in which a session comes to this server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Arrival {
+    Login,
+    /// A proxy brings it from another connection. Its login has been counted there.
+    Resumption,
+}
+
 impl AccountLimiter {
     fn with_usage<T>(&self, name: &AccountName, now: Instant, f: impl FnOnce(&mut AccountUsage) -> T) -> T {
         let fresh =
@@ -62,7 +70,7 @@ impl AccountLimiter {
         f(&mut usage)
     }
 
-    /// Counts a login. Returns a guard if a limit applies. `default_connections_max` is the global
+    /// Counts a connection. Returns a guard if a limit applies. `default_connections_max` is the global
     /// `max_user_connections`, or 0.
     ///
     /// # Errors
@@ -71,6 +79,7 @@ impl AccountLimiter {
     pub fn connect(
         self: &Arc<Self>,
         account: &Account,
+        arrival: Arrival,
         default_connections_max: u64,
         now: Instant,
     ) -> Result<Option<ConnectionGuard>> {
@@ -83,8 +92,10 @@ impl AccountLimiter {
             if options.connections_max == 0 && (1..=usage.connections).contains(&default_connections_max) {
                 return Err(Error::TooManyUserConnections { user: name.user.clone() });
             }
-            let hourly = options.connections_per_hour;
-            increment(&mut usage.logins, hourly, &name.user, "max_connections_per_hour")?;
+            if arrival == Arrival::Login {
+                let hourly = options.connections_per_hour;
+                increment(&mut usage.logins, hourly, &name.user, "max_connections_per_hour")?;
+            }
             increment(&mut usage.connections, options.connections_max, &name.user, "max_user_connections")
         })?;
         let counts_statements = options.has_limits();
@@ -145,9 +156,9 @@ mod tests {
         let limiter = Arc::<AccountLimiter>::default();
         let account = account(|options| options.connections_max = 1);
         let now = Instant::now();
-        let first = limiter.connect(&account, 0, now);
-        assert!(first.is_ok() && limiter.connect(&account, 0, now).is_err());
+        let first = limiter.connect(&account, Arrival::Login, 0, now);
+        assert!(first.is_ok() && limiter.connect(&account, Arrival::Login, 0, now).is_err());
         drop(first);
-        assert!(limiter.connect(&account, 0, now).is_ok());
+        assert!(limiter.connect(&account, Arrival::Login, 0, now).is_ok());
     }
 }

@@ -20,6 +20,7 @@ use rutile_executor::context::{SessionInfo, StatementContext, StatementTxn, Tran
 use rutile_executor::system_tables::cluster::ListSessions;
 use rutile_expr::context::UserVars;
 use rutile_monitor::events::SessionStatus;
+use rutile_net::logins::{PendingLogin, source_of};
 use rutile_parser::ast::RunawayAction;
 use rutile_parser::text::secrets::redact_start;
 use rutile_parser::{Digest, ParseOptions};
@@ -28,8 +29,8 @@ use rutile_types::format;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use super::logins::{PendingLogin, source_of};
 use super::memory_backstop::StatementMemory;
+use super::proxied::ProxyLink;
 use super::resource_groups::Membership;
 
 /// The user name of a connection that has not logged in.
@@ -92,6 +93,8 @@ pub struct ConnectionHandle {
     pub leased_locks: Arc<LeasedLocks>,
     /// The replica that uses the connection, if any.
     pub replica: Mutex<super::replicas::ReplicaState>,
+    /// The connection to the proxy, if one relays the session.
+    pub proxy: OnceLock<Arc<dyn ProxyLink>>,
     /// The resource group. It may be locked while `activity` is, but not the other way around.
     pub(crate) group: Mutex<Membership>,
     /// The schema version for which `group` is valid. It is written under that lock, and read without it.
@@ -227,6 +230,14 @@ impl ConnectionHandle {
         self.activity.lock().plan.clone()
     }
 
+    /// Records that the running statement has committed the changes of `txn`, or prepared them for XA.
+    /// `is_open` tells the session's open transaction from that of an autocommit statement.
+    pub(crate) fn record_commit(&self, txn: &Transaction, is_open: bool) {
+        if let Some(start_ts) = txn.try_start_ts() {
+            self.status.lock().events.add_commit(start_ts.0, is_open);
+        }
+    }
+
     /// Returns the text of the running statement without its secrets.
     pub fn statement(&self) -> Option<String> {
         self.activity.lock().redacted_statement()
@@ -342,6 +353,13 @@ impl ConnectionHandle {
         self.killed.store(true, Ordering::Relaxed);
         self.ended.cancel();
         self.cpu.set_urgent();
+    }
+
+    /// Like [`ConnectionHandle::kill`], if the server is shutting down or has lost the session's proxy. A proxy may
+    /// resume the session.
+    pub fn abandon(&self) {
+        self.disconnected.store(true, Ordering::Relaxed);
+        self.kill();
     }
 
     /// Returns whether a statement is running.

@@ -142,6 +142,17 @@ impl Instance {
         layers.resolve()
     }
 
+    /// Returns the assignments that give a cluster with the variables `current` the values of one with
+    /// `wanted`, if both have this server's configuration.
+    pub(crate) fn assignments_between(
+        &self,
+        current: &Arc<StoredVariables>,
+        wanted: &Arc<StoredVariables>,
+    ) -> Vec<Assignment> {
+        let configured = self.globals.layers.lock().configured.clone();
+        Layers { configured, stored: Arc::clone(current), ..Layers::default() }.assignments_to(wanted)
+    }
+
     /// Checks that this server could write the slow-query log under `globals`.
     pub(crate) fn check_slow_log(&self, globals: &VariableValues) -> std::io::Result<()> {
         self.slow_log.check(&slow_log_settings(globals))

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use rutile_cluster::peers::PeerRequest;
 use rutile_executor::context::SessionInfo;
 use rutile_executor::system_tables::cluster::{
-    CountInstruments, IoCount, LastDeadlock, ListActivity, ListLockWaits, ListMetadataLocks, ListPrepared,
-    ListProcesses, ListSessionVariables, ListSessions, ListSlowQueries, ListStatementDetails,
+    CountInstruments, IoCount, LastDeadlock, ListActivity, ListLockWaits, ListMetadataLocks, ListOrigins,
+    ListPrepared, ListProcesses, ListSessionVariables, ListSessions, ListSlowQueries, ListStatementDetails,
     ListStatementEvents, ListStatements, ListTableIo, ListThreads, ListTransactionEvents, Truncate,
 };
 
@@ -17,11 +17,17 @@ use super::Instance;
 use super::connection::ConnectionHandle;
 use super::gc_holds::ListGcHolds;
 use super::kill::KillRequest;
+use super::proxied::ListProxied;
 use super::replicas::{EndDumps, ListReplicas};
 
 impl Instance {
     pub(super) fn register_handlers(self: &Arc<Self>) {
-        self.handle(|instance, request: KillRequest| instance.kill_local(&request));
+        let instance = Arc::clone(self);
+        self.catalog.peers().handle(move |request: KillRequest| {
+            let instance = Arc::clone(&instance);
+            async move { instance.kill_local(request).await }
+        });
+        self.handle(|instance, ListProxied(ids)| instance.list_proxied(&ids));
         self.handle(|instance, ListProcesses { user }| {
             let mut processes = instance.processes();
             processes.retain(|process| user.as_ref().is_none_or(|user| *user == process.user));
@@ -40,6 +46,7 @@ impl Instance {
         self.handle(|instance, ListTransactionEvents { history }| {
             instance.by_connection(|connection| connection.transaction_events(history))
         });
+        self.handle(|instance, ListOrigins { transactions }| instance.origins(&transactions));
         self.handle(|instance, ListPrepared| instance.by_connection(ConnectionHandle::prepared_statements));
         self.handle(|instance, ListSessionVariables| {
             instance.by_connection(ConnectionHandle::session_variables)
@@ -59,6 +66,7 @@ impl Instance {
         self.handle(|instance, ListGcHolds { now }| instance.gc_holds(now));
         self.handle(|instance, ListReplicas| instance.replicas());
         self.handle(|instance, request: EndDumps| instance.end_dumps(&request));
+        super::cutover::register_handlers(self);
     }
 
     /// Registers the handler of a request that can be answered at once.
@@ -67,7 +75,7 @@ impl Instance {
         self.catalog.peers().handle(move |request: R| std::future::ready(answer(&instance, request)));
     }
 
-    fn connection_list(&self) -> Vec<Arc<ConnectionHandle>> {
+    pub(super) fn connection_list(&self) -> Vec<Arc<ConnectionHandle>> {
         self.connections.iter().map(|entry| Arc::clone(&entry)).collect()
     }
 

@@ -7,6 +7,7 @@ pub mod admission_queue;
 mod audit;
 pub mod connection;
 mod connection_ids;
+pub mod cutover;
 pub mod drain;
 pub mod failed_logins;
 pub mod gc;
@@ -19,9 +20,9 @@ mod inspection;
 pub mod kill;
 mod lock_holders;
 mod lock_waits;
-pub mod logins;
 mod memory_backstop;
 pub mod named_locks;
+pub mod proxied;
 pub mod replicas;
 pub mod resource_groups;
 pub mod routing;
@@ -70,6 +71,7 @@ use rutile_monitor::events::SessionStatus;
 use rutile_monitor::lock_waits::LockWaitHistory;
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
+use rutile_net::logins;
 use rutile_planner::plan::Plan;
 use rutile_schema::model::job::JobState;
 use rutile_statistics::Statistics;
@@ -141,6 +143,7 @@ pub struct Instance {
     /// The number of connections whose client has logged in.
     clients: AtomicUsize,
     connection_ids: ConnectionIds,
+    proxied_ids: tokio::sync::Mutex<proxied::IdBlock>,
     started: Instant,
     /// The progress of closing the connections before the server stops.
     pub drain: drain::Drain,
@@ -194,6 +197,7 @@ impl Instance {
             named_locks: NamedLockManager::new(Arc::clone(&catalog)),
             xa: XaManager::new(Arc::clone(&catalog), Arc::clone(&statistics)),
             connection_ids: ConnectionIds::new(catalog.peers().number()),
+            proxied_ids: Default::default(),
             binlog: Binlog::new(Arc::clone(&catalog)),
             catalog,
             statistics,
@@ -279,7 +283,7 @@ impl Instance {
         }
         let max = self.clients_max() + usize::from(connection.is_admin_session.load(Ordering::Relaxed));
         let admitted = |clients: usize| (clients < max).then_some(clients + 1);
-        let counted = self.clients.fetch_update(Ordering::Relaxed, Ordering::Relaxed, admitted);
+        let counted = self.clients.try_update(Ordering::Relaxed, Ordering::Relaxed, admitted);
         counted.map_err(|_| self.too_many_connections())?;
         connection.is_client.store(true, Ordering::Relaxed);
         Ok(())
@@ -294,6 +298,23 @@ impl Instance {
     /// Fails with `TooManyConnections` (1040) if there is no room.
     pub fn connect(&self, host: String) -> Result<Arc<ConnectionHandle>> {
         Counters::increment(&self.counters.connections);
+        self.make_room()?;
+        let id = self.connection_ids.next(|id| self.connections.contains_key(&id));
+        self.register(id.ok_or(Error::TooManyConnections)?, host).ok_or(Error::TooManyConnections)
+    }
+
+    /// Like [`Instance::connect`], for a session of a proxy. Returns `None` if this server has a connection with
+    /// that id.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `TooManyConnections` (1040) if there is no room.
+    pub fn connect_proxied(&self, id: u64, host: String) -> Result<Option<Arc<ConnectionHandle>>> {
+        self.make_room()?;
+        Ok(self.register(id, host))
+    }
+
+    fn make_room(&self) -> Result<()> {
         let descriptors = rutile_net::descriptors::for_mysql_port();
         if self.connections.len() >= descriptors.min(self.clients_max() + SPARE_LOGINS) {
             let pending = self.connections.iter().filter_map(|entry| entry.pending_login()).collect();
@@ -308,11 +329,12 @@ impl Instance {
                 None => return Err(self.too_many_connections()),
             }
         }
+        Ok(())
+    }
+
+    /// Adds a connection, unless its id is in use.
+    fn register(&self, id: u64, host: String) -> Option<Arc<ConnectionHandle>> {
         let ended = CancellationToken::new();
-        let id = self
-            .connection_ids
-            .next(|id| self.connections.contains_key(&id))
-            .ok_or(Error::TooManyConnections)?;
         let activity = ConnectionActivity {
             user: connection::UNAUTHENTICATED.to_owned(),
             database: None,
@@ -352,12 +374,16 @@ impl Instance {
             activity: Mutex::new(activity),
             leased_locks: Arc::default(),
             replica: Mutex::default(),
+            proxy: OnceLock::new(),
             group: Mutex::new(Membership::new(&self.memory)),
             group_version: STALE_VERSION.into(),
         });
-        self.connections.insert(id, Arc::clone(&connection));
+        match self.connections.entry(id) {
+            dashmap::Entry::Vacant(entry) => drop(entry.insert(Arc::clone(&connection))),
+            dashmap::Entry::Occupied(_) => return None,
+        }
         self.counters.connections_max.fetch_max(self.connections.len() as u64, Ordering::Relaxed);
-        Ok(connection)
+        Some(connection)
     }
 
     /// The connection with this id.
@@ -403,8 +429,7 @@ impl Instance {
     /// Kills every connection at shutdown.
     pub fn kill_all(&self) {
         for entry in &self.connections {
-            entry.disconnected.store(true, Ordering::Relaxed);
-            entry.kill();
+            entry.abandon();
         }
     }
 

@@ -32,6 +32,11 @@ pub struct ReplicaState {
 }
 
 impl ReplicaState {
+    /// Returns whether the connection is listed in SHOW REPLICAS.
+    pub fn is_registered(&self) -> bool {
+        self.registration.is_some()
+    }
+
     /// Lists the connection in SHOW REPLICAS.
     pub fn register(&mut self, registration: ReplicaRegistration, uuid: String) {
         self.registration = Some(registration);

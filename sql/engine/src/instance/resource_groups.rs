@@ -100,6 +100,11 @@ impl ConnectionHandle {
         }
     }
 
+    /// Returns the group from SET RESOURCE GROUP, if any.
+    pub(crate) fn chosen_group(&self) -> Option<String> {
+        self.group.lock().chosen.clone()
+    }
+
     /// Chooses the group of the following statements. `None` is that of the account.
     pub(crate) fn choose_group(&self, name: Option<String>) {
         let mut member = self.group.lock();

@@ -1,11 +1,13 @@
-//! Server-wide sums of the sessions' status counters.
+//! Server-wide sums of the sessions' status counters, and the origins of their transactions.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use rutile_base::stage::IoTarget;
 use rutile_monitor::activity::{Activity, Actor};
+use rutile_monitor::origins::{Origin, RetiredOrigins};
 use rutile_monitor::status::{Counter, RecentUses, StatusCounters, TableIoCounts};
 use rutile_schema::model::TableId;
 
@@ -26,6 +28,7 @@ pub(super) struct RetiredStatus {
     table_io: TableIoCounts,
     recent_uses: RecentUses,
     accounts: BTreeMap<Actor, Activity>,
+    origins: RetiredOrigins,
     /// Number of table I/O entries after those of dropped tables were last removed.
     pruned_entries: usize,
     flushed: Option<Instant>,
@@ -56,9 +59,43 @@ fn account_of(connection: &ConnectionHandle) -> Option<Actor> {
     Some(Actor { thread: None, user: Some(user), host: Some(host.to_owned()) })
 }
 
+/// Describes the commits of a connection whose start timestamps `is_wanted` accepts.
+fn origins_of(connection: &ConnectionHandle, is_wanted: impl Fn(u64) -> bool) -> Vec<Origin> {
+    if !connection.status.lock().events.has_commits() {
+        return Vec::new();
+    }
+    let Some((user, host)) = connection.account() else { return Vec::new() };
+    connection.status.lock().events.origins(&format!("{user}@{host}"), is_wanted)
+}
+
 impl Instance {
+    /// Takes over the commits of a connection that ends, or that gets another user.
+    pub(crate) fn retire_origins(&self, connection: &ConnectionHandle) {
+        let origins = origins_of(connection, |_| true);
+        if !origins.is_empty() {
+            self.retired.lock().origins.extend(origins);
+            connection.status.lock().events.clear_commits();
+        }
+    }
+
+    /// Returns the accounts and statements of those transactions that this server remembers. One whose
+    /// session is ending may be listed twice.
+    pub(super) fn origins(&self, transactions: &HashSet<u64>) -> Vec<Origin> {
+        let is_wanted = |transaction: u64| transactions.contains(&transaction);
+        let mut origins = Vec::new();
+        for connection in self.connection_list() {
+            origins.extend(origins_of(&connection, is_wanted));
+        }
+        let retired = self.retired.lock();
+        origins.extend(retired.origins.iter().filter(|origin| is_wanted(origin.transaction)).cloned());
+        origins
+    }
+
     /// Removes a connection from the registry, and adds its counters to the server's.
     pub fn disconnect(&self, id: u64) {
+        if let Some(connection) = self.connections.get(&id).map(|entry| Arc::clone(&entry)) {
+            self.retire_origins(&connection);
+        }
         // Readers hold this lock too, so that they count the connection exactly once.
         let mut retired = self.retired.lock();
         let Some((_, connection)) = self.connections.remove(&id) else { return };

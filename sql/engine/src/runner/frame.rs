@@ -147,6 +147,9 @@ pub struct StatementState {
     pub summary: Option<Arc<Summary>>,
     /// The statement runs even if the server's catalog is not current.
     pub(crate) accepts_outdated_catalog: bool,
+    /// Whether the statement is all that the client's command does, and ends with its commit, if it has one. Another
+    /// server can then answer the command; see [`super::permits`].
+    pub(crate) is_whole_command: bool,
     /// The metadata locks of the current attempt's plan, if that is a cached one.
     pub(super) prepared_locks: Option<Arc<PreparedLocks>>,
     /// The point in the open transaction to which a failure rolls back.

@@ -156,6 +156,10 @@ impl Identity {
 }
 
 impl Environment for Identity {
+    fn permit_effects(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.session.permit_effects())
+    }
+
     fn variable(&self, scope: Option<VariableScope>, name: &str) -> Result<(Datum, FieldType)> {
         Ok(self.session.value(scope, name)?.datum())
     }

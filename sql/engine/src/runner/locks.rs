@@ -69,6 +69,10 @@ impl StatementLocks<'_> {
             return Err(Blocker::Locks(requests));
         }
         for used in plan.present_uses() {
+            if used.table.is_unpublished && !self.frame.state.connection.is_applier() {
+                let (db, table) = (used.db.to_string(), used.table.name.clone());
+                return Err(Blocker::Failed(Error::TableUnpublished { db, table }));
+            }
             self.check_access(&used.table, used.writes && plan.properties.writes || used.locks_exclusively)?;
             self.check_identity(&used.table)?;
         }

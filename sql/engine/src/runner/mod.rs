@@ -25,12 +25,14 @@ mod attempts;
 pub mod authorize;
 pub(crate) mod baseline;
 pub mod binlog;
+pub mod checkpoint;
 mod definitions;
 mod frame;
 mod identity;
 mod locks;
 pub(crate) mod past;
 pub(crate) mod past_access;
+pub mod permits;
 mod plan_counters;
 pub mod planning;
 pub mod point_read;
@@ -116,6 +118,8 @@ pub struct StatementRequest {
     pub expired: Option<Arc<ExpiredRows>>,
     /// The times of `AS OF TIMESTAMP` clauses that an earlier step of the statement has opened.
     pub past_times: Vec<Arc<PastTime>>,
+    /// Whether the statement is the only one in the client's command.
+    pub is_whole_command: bool,
 }
 
 /// A result set to send to the client.
@@ -254,6 +258,8 @@ impl Runner<'_> {
     }
 
     async fn query(&mut self, source: Source<'_>, request: &StatementRequest) -> Result<ResultSet> {
+        // The enclosing statement goes on after any commit of this query.
+        self.frame.statement.is_whole_command = false;
         match boxed(|| self.run_source(source, request)).await? {
             Outcome::Rows(result) => Ok(result),
             Outcome::Done(_) => Err(Error::internal("query returned no result set")),
@@ -393,6 +399,9 @@ impl Runner<'_> {
             let _ = ctx.rules.set(rules?);
             planning::keep_charged(bytes, ctx)?;
         }
+        if plan.properties.accesses_files && !plan.properties.writes {
+            Box::pin(self.frame.state.permit_effects()).await?;
+        }
         if self.frame.settings().traces_plans && matches!(source, Source::Statement(_)) {
             self.trace_plan(request, &plan);
         }
@@ -445,7 +454,7 @@ impl Runner<'_> {
         Box::pin(async {
             let finished = self.finish_statement(ctx).await;
             match &finished {
-                Ok(()) => self.commit_open().await?,
+                Ok(()) => self.commit_open(Some(ctx)).await?,
                 Err(error) => self.abort(ctx, error).await,
             }
             finished
@@ -453,12 +462,12 @@ impl Runner<'_> {
         .await
     }
 
-    /// Commits the open transaction, if any.
+    /// Commits the open transaction, if any. `ctx` is given if it is that of an autocommit statement.
     ///
     /// # Errors
     ///
     /// Fails if the commit fails, which ends the transaction too.
-    pub async fn commit_open(&mut self) -> Result<()> {
+    pub async fn commit_open(&mut self, ctx: Option<&StatementContext>) -> Result<()> {
         let is_session_transaction = self.txn.scope() == Some(TransactionScope::Session);
         let Some(open) = self.txn.open.take() else { return Ok(()) };
         if open.is_visible() {
@@ -501,8 +510,12 @@ impl Runner<'_> {
             open.abort().await?;
             return Err(error);
         }
+        let gate = gate.map(|gate| permits::commit_gate(gate, self.frame, self.txn, ctx));
         match open.commit(gate).await {
-            Ok(()) => {
+            Ok(commit_ts) => {
+                if let Some(txn) = open.started_transaction().filter(|_| commit_ts.is_some()) {
+                    self.frame.state.connection.record_commit(txn, is_session_transaction);
+                }
                 instance.statistics.record_changes(open.changes());
                 if open.is_visible() {
                     self.txn.outcome = Some(true);
@@ -565,7 +578,11 @@ impl Runner<'_> {
                 }
             }
             self.frame.writes_hot_row |= txn.locker().has_unconfirmed_reads();
-            let committed = txn.commit_with_gate(gate.map(|gate| gate as _)).await;
+            let gate = gate.map(|gate| permits::commit_gate(gate, self.frame, self.txn, Some(ctx)));
+            let committed = txn.commit_with_gate(gate).await;
+            if matches!(committed, Ok(Some(_))) {
+                self.frame.state.connection.record_commit(txn, false);
+            }
             if let Err(error) = committed {
                 if matches!(error, rutile_client::Error::ResultUndetermined(_)) {
                     self.txn.is_undetermined = true;

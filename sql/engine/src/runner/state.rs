@@ -12,6 +12,7 @@ use rutile_planner::context::VariableScope;
 use rutile_schema::model::binding::Bindings;
 
 use super::binlog::{GTID_EXECUTED, GtidExecuted, binlog_variable};
+use super::permits::Continuity;
 use crate::instance::connection::{ConnectionHandle, InspectedSession};
 use crate::instance::{Instance, now_micros};
 use crate::variables::definitions::{Scopes, VARIABLES, Variable};
@@ -64,6 +65,8 @@ pub struct SessionState {
     pub dropped_warnings: AtomicU64,
     /// The changes that have yet to be reported to the client.
     pub changes: Mutex<SessionChanges>,
+    /// Present if a proxy relays the session.
+    pub continuity: Option<Arc<Continuity>>,
 }
 
 impl InspectedSession for SessionState {
@@ -103,6 +106,19 @@ impl SessionChanges {
 }
 
 impl SessionState {
+    /// Returns the session's side of its proxy, if the running command may not have any lasting effect yet.
+    pub(crate) fn awaiting_permit(&self) -> Option<&Arc<Continuity>> {
+        self.continuity.as_ref().filter(|continuity| continuity.needs_permits())
+    }
+
+    /// See [`Continuity::permit_effects`].
+    pub(crate) async fn permit_effects(&self) -> Result<()> {
+        match &self.continuity {
+            Some(continuity) => continuity.permit_effects().await,
+            None => Ok(()),
+        }
+    }
+
     /// Returns the roles that every account has.
     pub fn mandatory_roles(&self) -> Vec<AccountName> {
         let text =

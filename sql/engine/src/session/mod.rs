@@ -6,6 +6,7 @@
 //! [`Session::finish_rows`].
 
 mod admission;
+pub mod checkpoint;
 pub mod console;
 mod event;
 mod monitoring;
@@ -54,6 +55,7 @@ use crate::instance::account_usage::ConnectionGuard;
 use crate::instance::admission_queue::Permit;
 use crate::instance::connection::{ConnectionHandle, InspectedSession};
 use crate::instance::{Counters, Instance};
+use crate::runner::permits::Continuity;
 use crate::runner::state::SessionState;
 use crate::runner::{Frame, Identity, StatementState, past_access};
 pub use crate::runner::{ResultSet, StatementRequest};
@@ -84,6 +86,10 @@ pub struct Session {
     permit: Option<Permit>,
     /// The catalog version at which the session last compared its `system_time_zone` with the cluster's.
     system_zone_version: i64,
+    /// What the session's proxy holds, if it has one.
+    saved: checkpoint::SavedSession,
+    /// Whether a proxied session has changed its own password, until its login record has the new one.
+    has_changed_password: bool,
 }
 
 /// The authenticated user and the connection options from the handshake.
@@ -138,6 +144,9 @@ impl Session {
             let timeout = variables.get_by_name("interactive_timeout");
             variables.set([("wait_timeout", timeout)]);
         }
+        if connection.user() != login.account.user {
+            instance.retire_origins(&connection);
+        }
         connection.set_user(&login.account.user);
         let share = instance.share_of(&login.account);
         instance.assign_share(&connection, Some(Arc::clone(&share)));
@@ -165,6 +174,7 @@ impl Session {
             previous_warnings: Mutex::new(Vec::new()),
             dropped_warnings: AtomicU64::new(0),
             changes: Mutex::default(),
+            continuity: connection.proxy.get().map(|link| Arc::new(Continuity::new(Arc::clone(link)))),
         });
         let identity = Identity::at_login(&state, login.account);
         let named_locks =
@@ -220,6 +230,8 @@ impl Session {
             params: Vec::new(),
             permit: None,
             system_zone_version: 0,
+            saved: Default::default(),
+            has_changed_password: false,
         }
     }
 
@@ -258,10 +270,6 @@ impl Session {
         self.frame.warning_count()
     }
 
-    fn has_expired_password(&self) -> bool {
-        self.frame.state.password_expired.load(Ordering::Relaxed)
-    }
-
     /// Handles COM_INIT_DB.
     ///
     /// # Errors
@@ -277,6 +285,7 @@ impl Session {
     ///
     /// Fails as KILL does.
     pub async fn kill_connection(&mut self, id: u64) -> Result<()> {
+        self.frame.state.permit_effects().await?;
         let result = admin::kill_connection(&self.frame, id, false).await;
         let text = format!("KILL {id}");
         let options = self.settings().parse;
@@ -433,6 +442,14 @@ impl Session {
             for Warning { level, code, message } in &request.warnings {
                 self.frame.warnings.push(*level, *code, message.clone());
             }
+            self.frame.statement.is_whole_command = request.is_whole_command;
+            if self.has_lost_transaction()
+                && let Err(error) = Box::pin(self.report_lost_transaction(&statement)).await
+            {
+                self.frame.row_count = -1;
+                self.fail(&error);
+                return Err(error);
+            }
             self.enter_group(request.set_vars.iter().find_map(|set| set.resource_group()));
             if !self.is_admitted()
                 && let Err(error) = Box::pin(self.admit_statement(&statement)).await
@@ -452,7 +469,13 @@ impl Session {
                 self.fail(&error);
                 return Err(error);
             }
+            let may_change_password = self.frame.state.continuity.is_some()
+                && matches!(*statement, Statement::SetPassword(_) | Statement::AlterUser(_));
+            let old_password = may_change_password.then(|| Box::new(self.password_hash()));
             let dispatched = dispatch::execute(&mut self.caller(), statement, request).await;
+            if let Some(old_password) = old_password {
+                self.has_changed_password |= dispatched.is_ok() && *old_password != self.password_hash();
+            }
             // The client's next statement may reach any server.
             if self.connection.leased_locks.take_catalog_change() {
                 Box::pin(self.instance.catalog.sync()).await;

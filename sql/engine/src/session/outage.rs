@@ -37,6 +37,11 @@ pub struct Exemption {
 }
 
 impl Exemption {
+    /// Returns whether the login has yet to be checked against a current catalog.
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        self.unconfirmed.is_some()
+    }
+
     /// Waits until `user` may be authenticated with the cached accounts.
     ///
     /// # Errors

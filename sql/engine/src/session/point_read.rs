@@ -42,6 +42,9 @@ impl Session {
         if self.objects.prepared.in_other_database(prepared, &self.frame).is_some() || !self.is_admitted() {
             return None;
         }
+        if self.has_lost_transaction() {
+            return None;
+        }
         // A point get is over too soon to need a permit, but it must not overtake the queue.
         if self.permit.is_none() && self.instance.admission.has_waiters() {
             return None;

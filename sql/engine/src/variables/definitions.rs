@@ -463,6 +463,10 @@ pub const VARIABLES: &[Variable] = &[
     both("rutile_local_monitoring", Bool, "OFF"),
     // Memory quota of one statement, in bytes.
     both("rutile_mem_quota_query", UInt(1 << 20, u64::MAX), "1073741824"),
+    // A session of `rutile proxy` tells it of each commit beforehand, so that it can find the outcome after a crash.
+    both("rutile_proxy_permits", Bool, "ON"),
+    // Whether proxies spread their sessions over the nodes, or send each to the home of its database.
+    global("rutile_proxy_routing", Enum(&["spread", "home"]), "spread"),
     // Staleness in seconds. A SELECT outside a transaction may read data this old from any replica. 0
     // disables stale reads.
     both("rutile_read_staleness", UInt(0, 86_400), "0"),

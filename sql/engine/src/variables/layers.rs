@@ -10,11 +10,13 @@ use std::sync::Arc;
 
 use rutile_binlog::service as binlog;
 use rutile_error::{Error, Result};
-use rutile_schema::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE, StoredVariables};
+use rutile_schema::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE, StoredVariable, StoredVariables};
 use rutile_types::{Datum, SystemZone};
 
-use super::definitions::{Scopes, Variable, VariableKind};
-use super::{VariableValue, VariableValues, coerce, default_of, lookup, value_by_name, with_dependents};
+use super::definitions::{Scopes, Variable, VariableKind, find};
+use super::{
+    VariableValue, VariableValues, coerce, default_of, lookup, value_by_name, value_in, with_dependents,
+};
 
 /// The sources of one server's global variables.
 #[derive(Debug, Clone, Default)]
@@ -49,6 +51,36 @@ impl Layers {
             values.insert("read_only", VariableValue::Bool(true));
         }
         values
+    }
+
+    /// Returns the assignments that lead to the values which the stored variables `wanted` would give. Their
+    /// order matters, because one variable can change another.
+    pub fn assignments_to(mut self, wanted: &Arc<StoredVariables>) -> Vec<Assignment> {
+        let goal = Layers { stored: Arc::clone(wanted), ..self.clone() }.resolve();
+        let current = Arc::clone(&self.stored);
+        let mut names: Vec<&str> = Vec::new();
+        names.extend(wanted.system_time_zone.as_ref().map(|_| SYSTEM_TIME_ZONE));
+        names.extend(current.active.iter().chain(&wanted.active).map(|stored| stored.name.as_str()));
+        let mut assignments = Vec::new();
+        for variable in names.into_iter().filter_map(find) {
+            let value = value_in(&goal, variable);
+            if value != value_in(&self.resolve(), variable) {
+                let assignment = Assignment { variable, value: Some(value), is_deferred: false };
+                let stored = Arc::make_mut(&mut self.stored);
+                stored.revision += 1;
+                assignment.store(stored);
+                assignments.push(assignment);
+            }
+        }
+        for pending in &wanted.pending {
+            let is_same = |own: &StoredVariable| own.name == pending.name && own.value == pending.value;
+            if !current.pending.iter().any(is_same)
+                && let Ok((variable, value)) = parse(&pending.name, pending.value.as_deref())
+            {
+                assignments.push(Assignment { variable, value: Some(value), is_deferred: true });
+            }
+        }
+        assignments
     }
 }
 

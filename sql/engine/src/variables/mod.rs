@@ -5,8 +5,10 @@ pub mod definitions;
 pub mod layers;
 #[cfg(test)]
 mod reference;
+mod saved;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ahash::AHashMap;
 use rutile_client::ReadFrom;
@@ -402,6 +404,8 @@ fn as_sql_mode(datum: &Datum) -> Option<SqlMode> {
 pub struct SessionVariables {
     globals: Arc<VariableValues>,
     overrides: VariableValues,
+    /// Is unique in the process to these values and their copies.
+    revision: u64,
     /// Decoded settings that statements read.
     pub derived: Arc<SessionSettings>,
 }
@@ -432,6 +436,8 @@ pub struct SessionSettings {
     pub optimistic: bool,
     /// `rutile_coprocessor`
     pub coprocessor: bool,
+    /// `rutile_proxy_permits`
+    pub proxy_permits: bool,
     /// `rutile_result_cache`
     pub result_cache: bool,
     /// `rutile_scan_concurrency`
@@ -528,7 +534,18 @@ impl SessionVariables {
     /// Creates the variables of a new session.
     pub fn new(globals: Arc<VariableValues>) -> SessionVariables {
         let derived = Arc::new(derive_settings(&|name| value_by_name(&globals, name)));
-        SessionVariables { globals, overrides: VariableValues::default(), derived }
+        SessionVariables { globals, overrides: VariableValues::default(), revision: new_revision(), derived }
+    }
+
+    /// Returns whether `other` is a copy of these variables, and neither has changed since.
+    pub fn is_same_revision(&self, other: &SessionVariables) -> bool {
+        self.revision == other.revision
+    }
+
+    /// Returns the values that the session has assigned, unless it has inherited the same.
+    pub fn assigned(&self) -> impl Iterator<Item = (&'static str, &VariableValue)> {
+        let assigned = self.overrides.iter().map(|(name, value)| (*name, value));
+        assigned.filter(|(name, value)| value_by_name(&self.globals, name) != **value)
     }
 
     /// Returns the session value, or the global value from when the session started.
@@ -544,6 +561,7 @@ impl SessionVariables {
     /// Sets several values, then recomputes the derived settings.
     pub fn set(&mut self, values: impl IntoIterator<Item = (&'static str, VariableValue)>) {
         self.overrides.extend(values);
+        self.revision = new_revision();
         self.derived = Arc::new(derive_settings(&|name| self.get_by_name(name)));
     }
 
@@ -562,6 +580,7 @@ impl SessionVariables {
         derived: Arc<SessionSettings>,
     ) {
         self.overrides.extend(values);
+        self.revision = new_revision();
         self.derived = derived;
     }
 
@@ -572,6 +591,11 @@ impl SessionVariables {
             Scopes::Global | Scopes::Session => default_of(variable),
         }
     }
+}
+
+fn new_revision() -> u64 {
+    static REVISIONS: AtomicU64 = AtomicU64::new(0);
+    REVISIONS.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Maps a legacy variable alias to its current name.
@@ -673,6 +697,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         read_only: get("transaction_read_only").is_on(),
         optimistic: get("rutile_txn_mode").as_str() == "optimistic",
         coprocessor: get("rutile_coprocessor").is_on(),
+        proxy_permits: get("rutile_proxy_permits").is_on(),
         result_cache: get("rutile_result_cache").is_on(),
         scan_concurrency: number("rutile_scan_concurrency") as usize,
         executor_concurrency: number("rutile_executor_concurrency") as usize,

@@ -292,7 +292,13 @@ impl Committer {
     async fn execute(mut self, held_ranges: &mut Vec<RangeLock>) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let all_items: Vec<usize> = (0..self.items.len()).collect();
+        let is_permitted = match self.gate.as_ref().and_then(|gate| gate.permit(self.start_ts, &self.primary))
+        {
+            Some(permit) => permit.await,
+            None => true,
+        };
         let prewritten = match &self.chunks {
+            _ if !is_permitted => Err(Error::Cancelled),
             None => self.prewrite(all_items, 0, &mut backoff).await,
             Some(chunks) => Box::pin(self.prewrite_chunks(chunks)).await,
         };
@@ -781,12 +787,11 @@ impl Committer {
     }
 
     async fn recorded_outcome(&self, is_in_doubt: bool) -> Result<Option<Timestamp>> {
-        let outcome = self.core.resolver.decide(self.start_ts, &self.primary, Backoff::READ_MS).await?;
-        if outcome.is_none() && is_in_doubt && self.start_ts < self.core.cluster.pd().gc_safe_point().await? {
-            let message = "garbage collection may have removed the commit record".to_owned();
-            return Err(Error::Aborted { start_ts: self.start_ts.0, message });
+        if is_in_doubt {
+            self.core.resolver.decide_in_doubt(self.start_ts, &self.primary).await
+        } else {
+            self.core.resolver.decide(self.start_ts, &self.primary, Backoff::READ_MS).await
         }
-        Ok(outcome)
     }
 
     /// Releases the pessimistic locks on the keys of some mutations.

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Instant;
 
 /// A connection whose client has not logged in yet.
-pub(super) struct PendingLogin {
+pub struct PendingLogin {
     pub connection: u64,
     pub start: Instant,
     pub source: IpAddr,
@@ -19,6 +19,7 @@ pub(super) struct PendingLogin {
 /// Returns the address that stands for all clients of one party. An IPv6 address is reduced to its /64
 /// network, because one party owns all of it: `2001:db8::7` becomes `2001:db8::`. A `host` that is not an
 /// address counts as 127.0.0.1.
+#[must_use]
 pub fn source_of(host: &str) -> IpAddr {
     match host.parse::<IpAddr>() {
         Ok(IpAddr::V6(address)) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
@@ -27,7 +28,8 @@ pub fn source_of(host: &str) -> IpAddr {
 }
 
 /// Returns the connection to close.
-pub(super) fn victim(mut logins: Vec<PendingLogin>) -> Option<u64> {
+#[must_use]
+pub fn victim(mut logins: Vec<PendingLogin>) -> Option<u64> {
     let mut counts: HashMap<IpAddr, usize> = HashMap::new();
     for login in &logins {
         *counts.entry(login.source).or_default() += 1;

@@ -1,5 +1,7 @@
 //! The state of an authenticated connection between commands.
 
+pub(crate) mod proxied;
+
 use std::sync::Arc;
 
 use ahash::AHashMap;
@@ -11,6 +13,7 @@ use rutile_executor::context::RowCursor;
 use rutile_planner::plan::SchemaRef;
 use rutile_types::Charset;
 
+use self::proxied::Proxied;
 use super::Shared;
 use super::packet::PacketIo;
 use super::params::BoundTypes;
@@ -32,6 +35,12 @@ pub(super) struct ClientStatement {
 }
 
 impl ClientStatement {
+    /// Returns whether the statement has state that a checkpoint does not save.
+    pub fn is_pinned(&self) -> bool {
+        let ClientStatement { long_data, long_data_error, cursor, types: _, long_data_reservation: _ } = self;
+        long_data.iter().any(Option::is_some) || long_data_error.is_some() || cursor.is_some()
+    }
+
     /// Discards the long data, and releases its memory.
     pub fn clear_long_data(&mut self) {
         self.long_data.fill(None);
@@ -54,6 +63,8 @@ pub(super) struct Conn {
     /// The client's address without the port.
     pub host: String,
     pub statements: AHashMap<u32, ClientStatement>,
+    /// Present if a proxy relays the connection.
+    pub proxied: Option<Box<Proxied>>,
 }
 
 /// Whether a connection continues after a command.
