@@ -2,6 +2,7 @@
 //! progress.
 
 use std::io::IsTerminal;
+use std::path::Path;
 use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
@@ -17,6 +18,8 @@ use crate::config::PlaygroundConfig;
 use crate::error::{Error, Result};
 use crate::playground::Playground;
 
+/// Makes times mean UTC, and string literals mean what [`literal`] writes.
+const SESSION_SETTINGS: &str = "SET time_zone = '+00:00', sql_mode = ''";
 /// Time limit for stopping the statement of an interrupted export.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -28,6 +31,9 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn back_up(args: &BackupArgs) -> Result<()> {
     match &args.command {
         Some(BackupCommand::Verify { place, transfer }) => return verify(place, transfer).await,
+        Some(BackupCommand::List { place, encryption_password_file, server }) => {
+            return list(&RemoteServer::from_args(server)?, place, encryption_password_file.as_deref()).await;
+        }
         Some(BackupCommand::Stop { place, server }) => {
             let mut conn = RemoteServer::from_args(server)?.connect("").await?;
             conn.query_drop(format!("BACKUP STOP {}", literal(place))).await?;
@@ -64,6 +70,32 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
     run(&RemoteServer::from_args(&args.server)?, &statement, "Backed up").await.map(drop)
 }
 
+/// Runs `rutile backup list`.
+async fn list(server: &RemoteServer, url: &str, password_file: Option<&Path>) -> Result<()> {
+    type Item = (String, Option<String>, Option<String>, Option<String>, Option<u64>, Option<String>);
+    let mut conn = server.connect("").await?;
+    conn.query_drop(SESSION_SETTINGS).await?;
+    let password = password_clause(password_file)?.unwrap_or_default();
+    let items: Vec<Item> = conn.query(format!("BACKUP LIST {} {password}", literal(url))).await?;
+    let can_restore = items.iter().any(|(_, _, from, ..)| from.is_some());
+    for (kind, name, from, until, bytes, details) in items {
+        let period = from.zip(until).map(|(from, until)| {
+            if from == until { format!("{from} UTC") } else { format!("{from} to {until} UTC") }
+        });
+        let size = bytes.map(|bytes| format!("{:.1} MB", bytes as f64 / 1e6));
+        // Not every time between the first and the last of a location can be restored.
+        let parts = [name, period.filter(|_| kind != "location"), size, details];
+        say!("{kind:12} {}", parts.into_iter().flatten().collect::<Vec<_>>().join("  "));
+    }
+    report_warnings(&mut conn).await?;
+    if can_restore {
+        say!("`rutile restore --as-of TIME` restores the time of a backup, or any time within a log.");
+    } else {
+        say!("No time can be restored from this location.");
+    }
+    Ok(())
+}
+
 /// Runs `rutile restore`.
 ///
 /// # Errors
@@ -74,13 +106,27 @@ pub async fn restore(args: &RestoreArgs) -> Result<()> {
         args.renamed.as_ref().map(|name| format!("AS {}", quote_qualified(name))).unwrap_or_default();
     let as_of = as_of_clause(args.as_of.as_deref());
     let ignore = if args.ignore_lower_case_table_names { "IGNORE_LOWER_CASE_TABLE_NAMES" } else { "" };
+    let events = if args.keep_events_enabled { "KEEP_EVENTS_ENABLED" } else { "" };
     let statement = format!(
-        "RESTORE {} {renamed} FROM {} {as_of} {ignore} {}",
+        "RESTORE {} {renamed} FROM {} {as_of} {ignore} {events} {}",
         scope(&args.transfer),
         literal(&args.place),
         options(&args.transfer)?
     );
-    run(&RemoteServer::from_args(&args.server)?, &statement, "Restored").await.map(drop)
+    let settings = run(&RemoteServer::from_args(&args.server)?, &statement, "Restored").await?.settings;
+    match settings {
+        OtherSettings::Unknown(message) => eprintln!("warning: {message}"),
+        OtherSettings::Statements(statements) if statements.is_empty() => {}
+        OtherSettings::Statements(statements) => {
+            say!(
+                "The backup's cluster had other global settings, which are not restored. To adopt them, run:"
+            );
+            for statement in statements {
+                say!("{statement};");
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Runs `rutile export`.
@@ -131,7 +177,9 @@ async fn kill_query(server: &RemoteServer, id: u32) -> Result<()> {
     Ok(())
 }
 
+/// Returns the clause for `--as-of`, whose time may end in " UTC", as those that the commands print do.
 fn as_of_clause(time: Option<&str>) -> String {
+    let time = time.map(|time| time.trim().trim_end_matches(" UTC"));
     time.map(|time| format!("AS OF TIMESTAMP {}", literal(time))).unwrap_or_default()
 }
 
@@ -151,25 +199,58 @@ fn scope(args: &TransferArgs) -> String {
 }
 
 fn options(args: &TransferArgs) -> Result<String> {
-    let password = args.encryption_password_file.as_deref().map(read_secret).transpose()?;
     let clauses = [
         args.rate_limit.map(|rate| format!("RATE_LIMIT = {rate} MB/SECOND")),
         args.jobs.map(|jobs| format!("CONCURRENCY = {jobs}")),
-        password.map(|password| format!("ENCRYPTION_PASSWORD = {}", literal(&password))),
+        password_clause(args.encryption_password_file.as_deref())?,
     ];
     Ok(clauses.into_iter().flatten().collect::<Vec<_>>().join(" "))
 }
 
-/// Runs the statement, showing its progress, and prints a summary. Returns whether the result includes a
-/// checksum.
-async fn run(server: &RemoteServer, statement: &str, verb: &str) -> Result<bool> {
+fn password_clause(file: Option<&Path>) -> Result<Option<String>> {
+    let password = file.map(read_secret).transpose()?;
+    Ok(password.map(|password| format!("ENCRYPTION_PASSWORD = {}", literal(&password))))
+}
+
+/// The global settings in which the cluster of a restored backup differed.
+enum OtherSettings {
+    /// The SET statements that adopt them.
+    Statements(Vec<String>),
+    /// The warning that the backup does not record them.
+    Unknown(String),
+}
+
+/// The parts of a statement's result that [`run`] does not print.
+struct Finished {
+    has_checksum: bool,
+    settings: OtherSettings,
+}
+
+/// Prints the warnings of the last statement, except for those about the settings, which it returns.
+async fn report_warnings(conn: &mut Conn) -> Result<OtherSettings> {
+    const SETTING_DIFFERS: u16 = 9145;
+    const SETTINGS_UNKNOWN: u16 = 9146;
+    let mut statements = Vec::new();
+    let mut unknown = None;
+    for (_, code, message) in conn.query::<(String, u16, String), _>("SHOW WARNINGS").await? {
+        match (code, message.split_once(": ")) {
+            (SETTING_DIFFERS, Some((_, statement))) => statements.push(statement.to_owned()),
+            (SETTINGS_UNKNOWN, _) => unknown = Some(message),
+            _ => eprintln!("warning: {message}"),
+        }
+    }
+    Ok(unknown.map_or(OtherSettings::Statements(statements), OtherSettings::Unknown))
+}
+
+/// Runs the statement, showing its progress, and prints a summary.
+async fn run(server: &RemoteServer, statement: &str, verb: &str) -> Result<Finished> {
     run_on(server.connect("").await?, server, statement, verb).await
 }
 
 /// Like [`run`], on an open connection to `server`.
-async fn run_on(mut conn: Conn, server: &RemoteServer, statement: &str, verb: &str) -> Result<bool> {
+async fn run_on(mut conn: Conn, server: &RemoteServer, statement: &str, verb: &str) -> Result<Finished> {
     let mut watcher = server.connect("").await?;
-    conn.query_drop("SET time_zone = '+00:00', sql_mode = ''").await?;
+    conn.query_drop(SESSION_SETTINGS).await?;
     let progress_query = format!("SELECT state FROM information_schema.processlist WHERE id = {}", conn.id());
     let (clear, end, interval_ms) =
         if std::io::stderr().is_terminal() { ("\r\x1b[K", "", 250) } else { ("", "\n", 10_000) };
@@ -194,9 +275,7 @@ async fn run_on(mut conn: Conn, server: &RemoteServer, statement: &str, verb: &s
         Option<String>,
         String,
     ) = result?.unwrap_or_default();
-    for (_, _, warning) in conn.query::<(String, u16, String), _>("SHOW WARNINGS").await? {
-        eprintln!("warning: {warning}");
-    }
+    let settings = report_warnings(&mut conn).await?;
     let checksum_text =
         checksum.as_ref().map(|checksum| format!(", checksum {checksum}")).unwrap_or_default();
     say!(
@@ -204,7 +283,7 @@ async fn run_on(mut conn: Conn, server: &RemoteServer, statement: &str, verb: &s
         counted(tables as usize, "table"),
         bytes as f64 / 1e6
     );
-    Ok(checksum.is_some())
+    Ok(Finished { has_checksum: checksum.is_some(), settings })
 }
 
 /// Verifies a backup by restoring its latest point into a temporary playground. If that point comes from the
@@ -215,7 +294,12 @@ async fn verify(url: &str, args: &TransferArgs) -> Result<()> {
     let name_case = name_case.map_err(|error| Error::Ctl(error.to_string()))?;
     let mut signals = StopSignals::install()?;
     for until in ["", "WITHOUT LOG"] {
-        let statement = format!("RESTORE {} FROM {} {until} {}", scope(args), literal(url), options(args)?);
+        let statement = format!(
+            "RESTORE {} FROM {} {until} KEEP_EVENTS_ENABLED {}",
+            scope(args),
+            literal(url),
+            options(args)?
+        );
         let mut config = PlaygroundConfig::disposable();
         // The backup may be of an encrypted cluster, whose data must not reach this disk unencrypted.
         rutile_base::encryption::install(rutile_encryption::MasterKey::throwaway());
@@ -248,7 +332,7 @@ async fn verify(url: &str, args: &TransferArgs) -> Result<()> {
 async fn restore_and_check(server: &RemoteServer, statement: &str) -> Result<bool> {
     // Restored events must not change the data that is being checked.
     server.connect("").await?.query_drop("SET GLOBAL event_scheduler = OFF").await?;
-    let has_checksum = run(server, statement, "Restored").await?;
+    let has_checksum = run(server, statement, "Restored").await?.has_checksum;
     let mut conn = server.connect("").await?;
     let tables_query = "SELECT table_schema, table_name FROM information_schema.tables \
                  WHERE table_type = 'BASE TABLE' AND table_schema NOT IN ('mysql', 'performance_schema', 'sys')";

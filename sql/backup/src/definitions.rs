@@ -1,15 +1,18 @@
 //! Catalog backup: selects the catalog records to back up and derives the spans that they define.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_catalog::meta;
 use rutile_cluster::auto_increment::sequence;
+use rutile_cluster::records;
 use rutile_error::Result;
 use rutile_proto::export::{ExportedVersion, Writer};
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::ExportRequest;
 use rutile_proto::kvrpcpb::export_request::Content;
+use rutile_schema::model::variables::StoredVariables;
 use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_schema::table::{index, row};
 
@@ -86,7 +89,7 @@ impl<'a> SegmentPlan<'a> {
         let case = self.before.name_case();
         let scope = self.scope;
         let mut file = Writer::default();
-        for ExportedVersion { key, commit_ts, value } in versions {
+        for ExportedVersion { key, commit_ts, mut value } in versions {
             let record = value.as_ref().map(|value| meta::change_from_record(&key, value)).transpose()?;
             let belongs = match record.flatten() {
                 Some(CatalogChange::PutDatabase(info)) => {
@@ -102,6 +105,17 @@ impl<'a> SegmentPlan<'a> {
                     }
                     belongs
                 }
+                // A restore of any scope compares the settings. The rest of the record stays out, because
+                // a replication job has the password of its source.
+                Some(CatalogChange::PutVariables(variables)) => {
+                    let StoredVariables { active, pending, system_time_zone, .. } =
+                        Arc::unwrap_or_clone(variables);
+                    let settings =
+                        StoredVariables { active, pending, system_time_zone, ..StoredVariables::default() };
+                    value = Some(records::encode(&settings)?.into());
+                    true
+                }
+                Some(CatalogChange::SetBinlog(_)) => true,
                 Some(CatalogChange::PutProgram(..) | CatalogChange::PutSpatialSystems(_)) | None => true,
                 Some(_) => scope.is_everything(),
             };
@@ -133,5 +147,32 @@ pub fn request(segment: Segment, range: &KeyRange) -> ExportRequest {
         unsummed_len: TABLE_PREFIX_LEN,
         max_bytes: BLOCK_BYTES,
         ..ExportRequest::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_parser::NameCase;
+    use rutile_proto::export;
+    use rutile_proto::ids::Timestamp;
+    use rutile_schema::model::replica::{Password, ReplicaJob};
+
+    use super::*;
+
+    #[test]
+    fn backup_has_the_settings_without_the_password_of_a_source() {
+        let job = ReplicaJob { password: Password("hunter2".to_owned()), ..ReplicaJob::default() };
+        let mut variables = StoredVariables { replica: Some(job), ..StoredVariables::default() };
+        variables.set("time_zone", Some("+05:45".to_owned()));
+        let value = Some(records::encode(&variables).unwrap().into());
+        let version = ExportedVersion { key: Bytes::from_static(b"m/f"), commit_ts: Timestamp(1), value };
+        let case = NameCase::Insensitive;
+        let scope = BackupScope::single(case, "shop", None);
+        let segment = Segment { from: 0, to: 2, is_log: false };
+        let mut plan = SegmentPlan::new(&scope, segment, InfoSchema::empty(case));
+        let file = plan.add(vec![version], &mut Manifest::new()).unwrap();
+        let stored = export::read(&file).unwrap().remove(0).value.unwrap();
+        let stored = String::from_utf8_lossy(&stored);
+        assert!(stored.contains("+05:45") && !stored.contains("hunter2"), "{stored}");
     }
 }

@@ -167,9 +167,7 @@ async fn open_location(
         Some(manifest) => manifest,
         None => storage.create(cluster_id, scope.clone(), name_case, password).await?,
     };
-    let is_own = metadata.cluster_id == cluster_id
-        || client.pd().former_cluster_ids().await?.contains(&metadata.cluster_id);
-    match (is_own, metadata.scope == *scope) {
+    match (metadata.is_of_cluster(client).await?, metadata.scope == *scope) {
         (false, _) => Err(storage.error("contains backups of another cluster: use another location")),
         (_, false) => {
             Err(storage.error(format!("contains backups of {}: use another location", metadata.scope)))

@@ -6,6 +6,7 @@
 //! repeating the statement resumes an interrupted restore, and only one session can run it at a time.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -40,6 +41,7 @@ use rutile_executor::context::StatementContext;
 use rutile_parser::NameCase;
 use rutile_parser::ast::{Backup, BackupObjects, ObjectName};
 use rutile_schema::model::TableDelta;
+use rutile_schema::model::variables::StoredVariables;
 use rutile_schema::model::{CatalogChange, TableId};
 use rutile_schema::table::row;
 
@@ -64,6 +66,35 @@ struct RestoreCheckpoint {
     commit_ts: u64,
     first_id: i64,
     blocks_done: usize,
+}
+
+/// The global settings of the cluster that a backup is of.
+pub struct BackupSettings {
+    pub variables: Arc<StoredVariables>,
+    pub has_binlog: bool,
+}
+
+impl BackupSettings {
+    /// Finds the settings in the catalog of a backup of `scope`. Release 0.5 left them out of a backup of
+    /// selected databases or tables.
+    fn find(records: &[CatalogChange], scope: &BackupScope) -> Option<BackupSettings> {
+        let variables = records.iter().find_map(|record| match record {
+            CatalogChange::PutVariables(variables) => Some(Arc::clone(variables)),
+            _ => None,
+        });
+        let variables = variables.or_else(|| scope.is_everything().then(Arc::default))?;
+        let has_binlog = records.iter().any(|record| matches!(record, CatalogChange::SetBinlog(true)));
+        Some(BackupSettings { variables, has_binlog })
+    }
+}
+
+/// The result of a restore.
+pub struct Restored {
+    pub summary: BackupSummary,
+    /// The settings at the restored time, if the backup is of another cluster.
+    pub settings: Option<BackupSettings>,
+    /// The warnings about the restored objects. There may be more of them than a session keeps.
+    pub warnings: Vec<Error>,
 }
 
 struct Restorer<'a> {
@@ -97,14 +128,16 @@ pub fn restore<'a>(
     policy: &'a StoragePolicy,
     ctx: &'a StatementContext,
     catalog: &'a Catalog,
-) -> BoxFuture<'a, Result<BackupSummary>> {
+) -> BoxFuture<'a, Result<Restored>> {
     Box::pin(async move {
         let client = &ctx.client;
         let renaming = renamed.map(|name| renaming(&backup.objects, name, ctx)).transpose()?;
         check_stores(client)?;
         let mut storage = BackupStorage::open(&backup.url, policy)?;
         let metadata = storage.unlock(backup.options.password.as_deref()).await?;
-        let backup_case = metadata.ok_or_else(|| storage.error("has no backup"))?.name_case;
+        let metadata = metadata.ok_or_else(|| storage.error("has no backup"))?;
+        let is_foreign = !metadata.is_of_cluster(client).await?;
+        let backup_case = metadata.name_case;
         let case = catalog.name_case();
         if backup_case != case && !backup.options.ignores_name_case {
             return Err(storage.error(format!(
@@ -139,8 +172,11 @@ pub fn restore<'a>(
         };
         let safe_point = ServiceSafePoint::new(client, "restore", &subject);
         let prepare = async {
-            let (records, bounds) = restorer.catalog(&segments).await?;
+            let (records, bounds) =
+                read_catalog(&restorer.storage, &segments, ts, progress.concurrency).await?;
+            let settings = BackupSettings::find(&records, &metadata.scope);
             let mut target = RestoreTarget::new(records, backup_case, &scope, renaming.as_ref(), case)?;
+            target.disables_events = is_foreign && !backup.options.keeps_events_enabled;
             target.check_names_available(&catalog.snapshot())?;
             let blocks = restorer.blocks(&segments, &target).await?;
             let bytes = blocks.iter().map(|(block, _)| block.len).sum();
@@ -153,10 +189,10 @@ pub fn restore<'a>(
                     restorer.verify_checksums(&target, checksum_segment).await
                 })
                 .await?;
-            Ok::<_, Error>((target, bytes, checksum_segment.map(|_| checksum), rows))
+            Ok::<_, Error>((target, settings, bytes, checksum_segment.map(|_| checksum), rows))
         };
         let run = async {
-            let (target, bytes, checksum, rows) = until_killed(ctx, Box::pin(prepare)).await?;
+            let (target, settings, bytes, checksum, rows) = until_killed(ctx, Box::pin(prepare)).await?;
             // KILL must not interrupt the commit, whose outcome would be unknown.
             let mut warnings = Vec::new();
             catalog
@@ -169,17 +205,19 @@ pub fn restore<'a>(
                 })
                 .await?;
             ctx.statistics.record_changes(&rows);
-            for warning in target.warnings.iter().chain(&warnings) {
-                ctx.eval.warn(warning);
+            if is_foreign && settings.is_none() {
+                ctx.eval.warn(&Error::SettingsUnknown);
             }
             safe_point.release().await?;
-            Ok(BackupSummary {
+            let summary = BackupSummary {
                 location: restorer.storage.location.clone(),
                 as_of_ms: history.wall_ms(ts),
                 tables: target.tables.len(),
                 bytes,
                 checksum,
-            })
+            };
+            let warnings = target.warnings.into_iter().chain(warnings).collect();
+            Ok(Restored { summary, settings: settings.filter(|_| is_foreign), warnings })
         };
         progress.run_with_progress("restore", subject, ctx, Box::pin(run)).await
     })
@@ -272,30 +310,34 @@ fn sequences(target: &RestoreTarget, bounds: &Writes) -> Writes {
     keys.filter_map(|(old, new)| Some((new.into(), bounds.get(&old[..])?.clone()))).collect()
 }
 
-impl Restorer<'_> {
-    /// Returns the catalog records in key order, and the bounds of the sequences. Neither keeps a block in
-    /// memory.
-    async fn catalog(&self, segments: &[Segment]) -> Result<(Vec<CatalogChange>, Writes)> {
-        let layers = layers(&self.storage, segments, self.ts, vec![CATALOG.to_owned()]).await?;
-        let blocks: Vec<BackupBlock> = layers.into_values().flatten().flat_map(|span| span.blocks).collect();
-        let mut files = stream::iter(blocks)
-            .map(|block| async move { block.read(&self.storage, self.ts).await })
-            .buffered(self.progress.concurrency);
-        let mut records: BTreeMap<Bytes, Option<CatalogChange>> = BTreeMap::new();
-        let mut bounds = Writes::new();
-        while let Some(versions) = files.try_next().await? {
-            for ExportedVersion { key, value, .. } in versions {
-                if key.starts_with(sequence::KEY_PREFIX) {
-                    bounds.insert(key, value.as_deref().map(Bytes::copy_from_slice));
-                } else {
-                    let record = value.map(|value| meta::change_from_record(&key, &value)).transpose()?;
-                    records.insert(key, record.flatten());
-                }
+/// Returns the catalog records at `ts` in key order, and the bounds of the sequences. Neither keeps a block
+/// in memory.
+pub(super) async fn read_catalog(
+    storage: &BackupStorage,
+    segments: &[Segment],
+    ts: Timestamp,
+    concurrency: usize,
+) -> Result<(Vec<CatalogChange>, Writes)> {
+    let layers = layers(storage, segments, ts, vec![CATALOG.to_owned()]).await?;
+    let blocks: Vec<BackupBlock> = layers.into_values().flatten().flat_map(|span| span.blocks).collect();
+    let mut files =
+        stream::iter(blocks).map(|block| async move { block.read(storage, ts).await }).buffered(concurrency);
+    let mut records: BTreeMap<Bytes, Option<CatalogChange>> = BTreeMap::new();
+    let mut bounds = Writes::new();
+    while let Some(versions) = files.try_next().await? {
+        for ExportedVersion { key, value, .. } in versions {
+            if key.starts_with(sequence::KEY_PREFIX) {
+                bounds.insert(key, value.as_deref().map(Bytes::copy_from_slice));
+            } else {
+                let record = value.map(|value| meta::change_from_record(&key, &value)).transpose()?;
+                records.insert(key, record.flatten());
             }
         }
-        Ok((records.into_values().flatten().collect(), bounds))
     }
+    Ok((records.into_values().flatten().collect(), bounds))
+}
 
+impl Restorer<'_> {
     /// Returns the blocks in the order to apply them, each with whether it is ingested as an SST file.
     async fn blocks(&self, segments: &[Segment], target: &RestoreTarget) -> Result<Vec<(BackupBlock, bool)>> {
         let spans = target.tables.iter().flat_map(|table| table_spans(&table.old)).collect();

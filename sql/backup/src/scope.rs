@@ -69,7 +69,7 @@ impl BackupScope {
 
     pub fn has_table(&self, case: NameCase, database: &str, table: &TableInfo) -> bool {
         let is_named = |table| self.0.contains(&(case.database_key(database).into_owned(), table));
-        let exists = table.kind != TableKind::System && !table.change.is_some_and(|change| change.creates);
+        let exists = table.kind != TableKind::System && !table.is_being_filled();
         exists
             && (self.is_everything()
                 || is_named(None)

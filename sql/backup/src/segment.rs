@@ -28,7 +28,7 @@ use rutile_executor::bulk::Priority;
 pub const CATALOG: &str = "6d";
 
 /// Number of manifests read concurrently.
-const READ_AHEAD: usize = 16;
+pub const READ_AHEAD: usize = 16;
 
 /// The key prefix of a span, in hexadecimal.
 pub type SpanId = String;
@@ -113,16 +113,20 @@ impl BackupBlock {
 }
 
 impl Segment {
-    /// Returns the path of the segment's manifest.
-    pub fn name(self) -> String {
-        let kind = if self.is_log {
+    /// Returns the word for the segment's kind.
+    pub fn kind(self) -> &'static str {
+        if self.is_log {
             "log"
         } else if self.from == 0 {
             "full"
         } else {
             "incremental"
-        };
-        format!("segments/{}-{}-{kind}", self.to, self.from)
+        }
+    }
+
+    /// Returns the path of the segment's manifest.
+    pub fn name(self) -> String {
+        format!("segments/{}-{}-{}", self.to, self.from, self.kind())
     }
 
     /// Returns the oldest timestamp that writing the segment reads.

@@ -22,6 +22,7 @@ use super::backup_error;
 use super::bucket::{self, INVALID_LOCATION};
 use super::policy::StoragePolicy;
 use crate::scope::BackupScope;
+use rutile_client::Client;
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::Priority;
 use rutile_parser::NameCase;
@@ -58,6 +59,19 @@ pub struct BackupMetadata {
     /// A sealed empty message, which distinguishes a wrong password from corruption.
     #[serde(rename = "proof")]
     password_check: Vec<u8>,
+}
+
+impl BackupMetadata {
+    /// Returns whether the backups are of the client's cluster, which may have had another ID before a
+    /// recovery.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unavailable.
+    pub async fn is_of_cluster(&self, client: &Client) -> Result<bool> {
+        Ok(self.cluster_id == client.cluster_id().get()
+            || client.pd().former_cluster_ids().await?.contains(&self.cluster_id))
+    }
 }
 
 /// An open backup location.

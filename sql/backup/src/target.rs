@@ -55,6 +55,9 @@ pub struct RestoreTarget {
     global_objects: Vec<CatalogChange>,
     /// Whether accounts are restored, and were backed up with `partial_revokes` on.
     partial_revokes: bool,
+    /// Whether the events are restored disabled, because the backup is of another cluster, which may still
+    /// run them.
+    pub disables_events: bool,
     /// The foreign keys that are dropped because their parents are not restored and may have lost rows since,
     /// and the objects of a copy that may reach outside it.
     pub warnings: Vec<Error>,
@@ -260,7 +263,7 @@ impl RestoreTarget {
     }
 
     /// Returns the catalog changes that atomically publish all restored objects. A stored program whose name
-    /// is in use is skipped, and row expiry is disabled. Both are reported in `warnings`.
+    /// is in use is skipped, row expiry is disabled, and events may be. All that is reported in `warnings`.
     ///
     /// # Errors
     ///
@@ -316,9 +319,18 @@ impl RestoreTarget {
                 if schema.is_program_name_taken(database, kind, name) {
                     let name = format!("{database}.{name}");
                     warnings.push(Error::ProgramNotRestored { kind: kind.name(), name });
-                } else {
-                    changes.push(CatalogChange::PutProgram(id, Arc::clone(program)));
+                    continue;
                 }
+                let mut program = Arc::clone(program);
+                if self.disables_events
+                    && let ProgramDetail::Event(event) = &mut Arc::make_mut(&mut program).detail
+                    && event.status == EventStatus::Enabled
+                {
+                    event.status = EventStatus::Disabled;
+                    let event = format!("{}.{}", quote_name(database), quote_name(name));
+                    warnings.push(Error::EventDisabled { event });
+                }
+                changes.push(CatalogChange::PutProgram(id, program));
             }
         }
         let mut accounts = AccountSet::clone(schema.accounts());

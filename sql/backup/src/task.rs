@@ -1,5 +1,5 @@
 //! Backup tasks: the continuous and the scheduled backups, at most one per location. A task is stored as JSON
-//! under the key `mbackup` + location, with everything that a [runner](super::runner) needs to go on after a
+//! under the key `mbackup` + location, with everything that a runner needs to go on after a
 //! crash.
 //!
 //! A late commit or a recovery of the cluster stops a task until a BACKUP statement starts it again from a

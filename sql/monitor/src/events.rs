@@ -17,16 +17,20 @@ use serde::{Deserialize, Serialize};
 use crate::Execution;
 use crate::activity::{EventTotals, StatementTotals, picos};
 use crate::lock_waits::StatementText;
+use crate::origins::Origin;
 use crate::statements::Summary;
 use crate::status::{Counter, StatusCounters, statement_kind};
 
 /// Number of statements, and of transactions, that a session remembers.
 const HISTORY_EVENTS_MAX: usize = 10;
+/// Number of commits that a session remembers. One statement can make several.
+const COMMITS_MAX: usize = 16;
 /// Maximum length of the text of a finished or prepared statement.
 const TEXT_BYTES_MAX: usize = 1024;
 /// Approximate maximum size of the history of a session.
-pub const HISTORY_BYTES_MAX: usize =
-    HISTORY_EVENTS_MAX * (size_of::<PastStatement>() + TEXT_BYTES_MAX + size_of::<TransactionEvent>());
+pub const HISTORY_BYTES_MAX: usize = HISTORY_EVENTS_MAX
+    * (size_of::<PastStatement>() + TEXT_BYTES_MAX + size_of::<TransactionEvent>())
+    + COMMITS_MAX * size_of::<Commit>();
 
 /// A running or finished statement.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -78,6 +82,44 @@ struct PastStatement {
     transaction: Option<u64>,
 }
 
+impl PastStatement {
+    fn redacted_text(&self) -> String {
+        match self.options {
+            Some(options) => display_text(&self.text, options),
+            None => String::from_utf8_lossy(&self.text).into_owned(),
+        }
+    }
+
+    fn describe(&self) -> StatementText {
+        StatementText::new(&self.redacted_text(), self.summary.digest.as_ref().map(|(_, text)| text.as_str()))
+    }
+}
+
+/// A transaction that has committed changes.
+struct Commit {
+    start_ts: u64,
+    /// The event ids of the statements that began it and that committed it.
+    first_id: u64,
+    last_id: u64,
+}
+
+impl Commit {
+    /// Returns whether a statement may have done some of the transaction's work.
+    fn includes(&self, statement: &PastStatement) -> bool {
+        use Counter::{ComBegin, ComCallProcedure, ComCommit, ComRollback, ComXaEnd, ComXaStart};
+        if !(self.first_id..=self.last_id).contains(&statement.id) {
+            return false;
+        }
+        match statement.command {
+            _ if self.first_id == self.last_id => true,
+            Some(ComCallProcedure) => true,
+            Some(ComBegin | ComCommit | ComRollback | ComXaStart | ComXaEnd) => false,
+            // The last statement has committed implicitly, before it ran.
+            _ => statement.execution.error == 0 && statement.id != self.last_id,
+        }
+    }
+}
+
 /// All that a session records of its statements. It is under one lock, which a statement takes once when it
 /// ends.
 pub struct SessionStatus {
@@ -105,6 +147,7 @@ pub struct SessionEvents {
     last_id: u64,
     statements: VecDeque<PastStatement>,
     transactions: VecDeque<TransactionEvent>,
+    commits: VecDeque<Commit>,
     /// The open transaction and its start.
     open: Option<(TransactionEvent, Instant)>,
     /// The sums of the statements, in the order in which their kinds first occurred.
@@ -120,6 +163,7 @@ impl SessionEvents {
             last_id: 0,
             statements: VecDeque::new(),
             transactions: VecDeque::new(),
+            commits: VecDeque::new(),
             open: None,
             by_command: Vec::new(),
             totals: EventTotals::default(),
@@ -224,6 +268,45 @@ impl SessionEvents {
         self.open = None;
     }
 
+    /// Records that the running statement has committed the changes of a transaction: the session's open one
+    /// if `is_open`, and otherwise its own.
+    pub fn add_commit(&mut self, start_ts: u64, is_open: bool) {
+        let last_id = self.last_id + 1;
+        let is_first_of_statement = self.commits.back().is_none_or(|previous| previous.last_id != last_id);
+        // The statement that has begun the transaction is the event before it.
+        let first_id =
+            self.open_id().filter(|_| is_open && is_first_of_statement).map_or(last_id, |id| id - 1);
+        if self.commits.len() == COMMITS_MAX {
+            self.commits.pop_front();
+        }
+        self.commits.push_back(Commit { start_ts, first_id, last_id });
+    }
+
+    /// Returns whether the session remembers any commit.
+    pub fn has_commits(&self) -> bool {
+        !self.commits.is_empty()
+    }
+
+    /// Forgets the commits, because another account takes over the connection.
+    pub fn clear_commits(&mut self) {
+        self.commits.clear();
+    }
+
+    /// Describes the remembered commits whose start timestamps `is_wanted` accepts.
+    pub fn origins(&self, account: &str, is_wanted: impl Fn(u64) -> bool) -> Vec<Origin> {
+        let oldest_id = self.statements.front().map_or(0, |statement| statement.id);
+        let origin = |commit: &Commit| {
+            let own = self.statements.iter().filter(|statement| commit.includes(statement));
+            Origin {
+                transaction: commit.start_ts,
+                account: account.to_owned(),
+                statements: own.map(PastStatement::describe).collect(),
+                is_truncated: commit.first_id < oldest_id,
+            }
+        };
+        self.commits.iter().filter(|commit| is_wanted(commit.start_ts)).map(origin).collect()
+    }
+
     /// Returns the finished statements, oldest first.
     pub fn statements(&self) -> impl DoubleEndedIterator<Item = StatementEvent> {
         self.statements.iter().map(|statement| StatementEvent {
@@ -231,10 +314,7 @@ impl SessionEvents {
             kind: Some(Cow::Borrowed(statement_kind(statement.command))),
             start: self.timer(statement.start),
             execution: statement.execution,
-            text: match statement.options {
-                Some(options) => display_text(&statement.text, options),
-                None => String::from_utf8_lossy(&statement.text).into_owned(),
-            },
+            text: statement.redacted_text(),
             digest: statement.summary.digest.clone(),
             database: statement.summary.database.as_deref().map(str::to_owned),
             transaction: statement.transaction,
@@ -245,11 +325,8 @@ impl SessionEvents {
     pub fn transaction_statements(&self) -> Vec<StatementText> {
         let Some((transaction, _)) = &self.open else { return Vec::new() };
         // The statement that has begun the transaction is the event before it.
-        let own = self.statements().filter(|statement| statement.id + 1 >= transaction.id);
-        let describe = |statement: StatementEvent| {
-            StatementText::new(&statement.text, statement.digest.as_ref().map(|(_, text)| text.as_str()))
-        };
-        own.map(describe).collect()
+        let own = self.statements.iter().filter(|statement| statement.id + 1 >= transaction.id);
+        own.map(PastStatement::describe).collect()
     }
 
     /// Describes the statement that has been running since `start`.

@@ -9,6 +9,7 @@ mod age;
 pub mod audit;
 pub mod events;
 pub mod lock_waits;
+pub mod origins;
 pub mod plans;
 pub mod slow_executions;
 pub mod slow_log;

@@ -56,6 +56,11 @@ impl StatementText {
         let start = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
         StatementText { text: start(text), digest_text: start(digest_text.unwrap_or("?")) }
     }
+
+    /// Returns the statement, or its digest text if the reader may not see the literals.
+    pub fn shown(&self, with_literals: bool) -> &str {
+        if with_literals { &self.text } else { &self.digest_text }
+    }
 }
 
 /// A transaction that waits for a lock, or holds it.
@@ -73,7 +78,7 @@ impl Party {
     pub fn text(&self, with_literals: bool) -> String {
         let mut lines = Vec::new();
         for statement in &self.statements {
-            lines.push(if with_literals { statement.text.as_str() } else { statement.digest_text.as_str() });
+            lines.push(statement.shown(with_literals));
         }
         lines.join(";\n")
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rutile_parser::ast::quote_name;
 use rutile_parser::lexer::Tok;
 use rutile_parser::text::editor::TokenEditor;
-use rutile_parser::text::hint_transfer::without_hints;
+use rutile_parser::text::hint_transfer::{plain_digest, without_hints};
 use rutile_parser::{Digest, ParseOptions, parse_one};
 use serde::{Deserialize, Serialize};
 
@@ -103,8 +103,6 @@ impl PlanSample {
         hide_literals(&mut sql);
         let has_hints = add_hints(&mut sql, &self.reads);
         let hinted = sql.text(0..sql.end());
-        let plain_digest =
-            |text: &str, options| Digest::new(&without_hints(text.as_bytes(), options), options).hash();
         let is_matching = plain_digest(&hinted, ParseOptions::default()) == plain_digest(text, options);
         let binding = format!("CREATE GLOBAL BINDING USING {hinted}");
         let is_valid = parse_one(binding.as_bytes(), ParseOptions::default()).is_ok();

@@ -129,7 +129,7 @@ impl<'a> TableWriter<'a> {
         TableWriter { named_partitions, ..self }
     }
 
-    /// Makes updates copy the cells at these ascending offsets from [the stored row](RowChange::stored_row), if
+    /// Makes updates copy the cells at these ascending offsets from the stored row, if
     /// they have one. Such a row must keep its key.
     #[must_use]
     pub fn with_copied_columns(self, copied_columns: &'a [usize]) -> Self {
@@ -806,7 +806,7 @@ impl<'a> TableWriter<'a> {
     /// Returns whether the restore data of an entry changes, which can happen without its key changing (`'a'`
     /// to `'A'`).
     fn restore_data_changed(&self, index: &IndexInfo, old: &[Datum], new: &[Datum]) -> bool {
-        index::restored_parts(self.table, index).any(|p| old[p.offset] != new[p.offset])
+        index::restored_parts(self.table, index).any(|p| !old[p.offset].is_identical(&new[p.offset]))
     }
 
     /// Makes the writer check for duplicates from now on. The check cannot be deferred to commit when rows
@@ -853,9 +853,14 @@ pub(crate) fn is_row_error(error: &Error) -> bool {
     )
 }
 
+/// Returns whether two versions of a row are [identical](Datum::is_identical) in all columns.
+pub(crate) fn is_unchanged(old: &[Datum], new: &[Datum]) -> bool {
+    old.len() == new.len() && old.iter().zip(new).all(|(old, new)| old.is_identical(new))
+}
+
 /// Returns whether two versions of a row have identical values in the columns of an index.
 fn has_same_values(index: &IndexInfo, old: &[Datum], new: &[Datum]) -> bool {
-    index.columns.iter().all(|part| old[part.offset] == new[part.offset])
+    index.columns.iter().all(|part| old[part.offset].is_identical(&new[part.offset]))
 }
 
 fn is_index_key(key: &[u8]) -> bool {

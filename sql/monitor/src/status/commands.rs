@@ -119,7 +119,13 @@ pub fn command_counter(statement: &Statement) -> Option<Counter> {
             ReplicaStatement::Start => ComReplicaStart,
             ReplicaStatement::Stop => ComReplicaStop,
             ReplicaStatement::Reset => ComReset,
-            ReplicaStatement::Hold { .. } | ReplicaStatement::Release | ReplicaStatement::AllowWrites => {
+            ReplicaStatement::Hold { .. }
+            | ReplicaStatement::Release
+            | ReplicaStatement::CheckSource { .. }
+            | ReplicaStatement::AllowWrites
+            | ReplicaStatement::Recopy(_)
+            | ReplicaStatement::Unpublish(_)
+            | ReplicaStatement::Publish(_) => {
                 return None;
             }
         },

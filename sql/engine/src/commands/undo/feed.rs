@@ -138,7 +138,8 @@ async fn last_in_period(
                     }
                     commits.push_back(Commit { start_ts, commit_ts, counts: ChangeCounts::default() });
                 }
-                commits.back_mut().expect("the transaction has been added").counts.add(&change);
+                let commit = commits.back_mut().expect("the transaction has been added");
+                commit.counts.add(change.old_value.as_ref(), change.value.as_ref());
             }
         }
         memory.resize(commits.len() * COMMIT_BYTES)?;
@@ -154,9 +155,7 @@ fn visible_ids(
     may_read: impl Fn(&str) -> bool,
 ) -> Result<AHashSet<TableId>> {
     Ok(match record.map(|record| meta::change_from_record(key, record)).transpose()?.flatten() {
-        Some(CatalogChange::PutTable(_, table))
-            if may_read(&table.name) && !table.change.is_some_and(|change| change.creates) =>
-        {
+        Some(CatalogChange::PutTable(_, table)) if may_read(&table.name) && !table.is_being_filled() => {
             table.physical_ids().into_iter().collect()
         }
         _ => AHashSet::new(),
@@ -222,6 +221,7 @@ async fn read_writes(
 pub(super) async fn find(
     frame: &Frame,
     id: u64,
+    skips_conflicts: bool,
     ctx: &StatementContext,
 ) -> Result<(Reversal, Vec<Obstacle>)> {
     let instance: &Instance = frame.instance();
@@ -282,7 +282,7 @@ pub(super) async fn find(
         key: None,
         reason: reason.to_owned(),
     }));
-    Ok((Reversal { id, tables, changes: writes.rows }, obstacles))
+    Ok((Reversal { id, tables, changes: writes.rows, skips_conflicts }, obstacles))
 }
 
 /// Returns the table that keeps rows under a physical ID.

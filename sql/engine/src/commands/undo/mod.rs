@@ -5,14 +5,18 @@
 
 mod feed;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use rutile_auth::Privileges;
 use rutile_catalog::history::format_timestamp;
 use rutile_client::{SpillConfig, TxnMode, TxnOptions};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{IsolationLevel, StatementContext, StatementTxn};
+use rutile_executor::system_tables::cluster::{self, ListOrigins};
+use rutile_executor::system_tables::diagnosis::may_read;
 use rutile_executor::system_tables::{opt_string, string, uint};
-use rutile_executor::writer::reversal::{Obstacle, Reversal};
+use rutile_executor::writer::reversal::{Obstacle, Reversal, ReversalReport};
 use rutile_parser::ast::{Expr, ObjectName, Undo};
 use rutile_planner::binder::bind_all_rules;
 use rutile_proto::ids::Timestamp;
@@ -26,8 +30,10 @@ use crate::transaction::TransactionState;
 
 /// Number of transactions in a list, and of rows per table in a preview, without LIMIT.
 const DEFAULT_LIMIT: u64 = 100;
-/// Number of obstacles at which a preview stops.
-const OBSTACLES_MAX: usize = 100;
+/// Number of obstacles at which a preview stops, unless its LIMIT is higher.
+const LISTED_OBSTACLES_MIN: usize = 100;
+/// Number of the newest transactions in a list whose accounts and statements are looked up.
+const ORIGINS_MAX: usize = 10_000;
 /// Approximate memory usage of a result row, without its longer texts.
 const RESULT_ROW_BYTES: usize = 512;
 
@@ -48,18 +54,20 @@ pub(super) async fn execute(
         Undo::List { ref table, ref since, limit } => {
             Box::pin(list(caller, table, since.as_ref(), limit.unwrap_or(DEFAULT_LIMIT), &ctx)).await?
         }
-        Undo::Preview { id, limit } => {
-            let (reversal, mut obstacles) = Box::pin(feed::find(caller.frame, id, &ctx)).await?;
-            // After these obstacles, the rows may hold values that the account has never been allowed to
-            // read.
-            let is_known = obstacles.is_empty();
-            if is_known {
-                obstacles = Box::pin(try_out(caller.frame, &reversal, request)).await?;
+        Undo::Preview { id, skips_conflicts, limit } => {
+            let limit = usize::try_from(limit.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
+            let (reversal, obstacles) = Box::pin(feed::find(caller.frame, id, skips_conflicts, &ctx)).await?;
+            if obstacles.is_empty() {
+                let report = Box::pin(try_out(caller.frame, &reversal, limit, request)).await?;
+                preview(Some(&reversal), report, limit, &ctx)?
+            } else {
+                // After these obstacles, the rows may hold values that the account has never been allowed to
+                // read.
+                preview(None, ReversalReport { obstacles, ..ReversalReport::default() }, limit, &ctx)?
             }
-            preview(is_known.then_some(&reversal), obstacles, limit.unwrap_or(DEFAULT_LIMIT), &ctx)?
         }
-        Undo::Apply { id } => {
-            let (reversal, obstacles) = Box::pin(feed::find(caller.frame, id, &ctx)).await?;
+        Undo::Apply { id, skips_conflicts } => {
+            let (reversal, obstacles) = Box::pin(feed::find(caller.frame, id, skips_conflicts, &ctx)).await?;
             if let Some(obstacle) = obstacles.into_iter().next() {
                 return Err(obstacle.into_error(id));
             }
@@ -110,18 +118,38 @@ async fn list(
     }
     let commits =
         feed::recent(&instance, (&**database, &**table), (horizon, now), limit, &access, ctx).await?;
+    let mut origins = HashMap::new();
+    if access.has_global(Privileges::PROCESS) && !commits.is_empty() {
+        let transactions = commits.iter().take(ORIGINS_MAX).map(|commit| commit.start_ts.0).collect();
+        let found = cluster::list_all(ListOrigins { transactions }, ctx).await;
+        origins.extend(found.into_iter().map(|origin| (origin.transaction, origin)));
+    }
+    let with_literals = may_read(&access, "performance_schema", "events_statements_history");
     let row = |commit: &feed::Commit| {
         let counts = commit.counts;
-        let time = string(format_timestamp(commit.commit_ts, &ctx.eval.time_zone));
-        vec![uint(commit.start_ts.0), time, uint(counts.inserted), uint(counts.updated), uint(counts.deleted)]
+        let origin = origins.get(&commit.start_ts.0);
+        vec![
+            uint(commit.start_ts.0),
+            string(format_timestamp(commit.commit_ts, &ctx.eval.time_zone)),
+            uint(counts.inserted),
+            uint(counts.updated),
+            uint(counts.deleted),
+            opt_string(origin.map(|origin| &origin.account)),
+            opt_string(origin.and_then(|origin| origin.text(with_literals))),
+        ]
     };
-    Ok(ShowResult::empty("Id:n Commit_time:32 Inserted:n Updated:n Deleted:n")
+    Ok(ShowResult::empty("Id:n Commit_time:32 Inserted:n Updated:n Deleted:n Account:288 Statement:text")
         .with_rows(commits.iter().map(row).collect()))
 }
 
-/// Writes a reversal in an optimistic transaction of its own, which is discarded, and returns the obstacles.
-/// Nothing is locked or sent to the stores, so it needs no write privileges.
-async fn try_out(frame: &Frame, reversal: &Reversal, request: &StatementRequest) -> Result<Vec<Obstacle>> {
+/// Writes a reversal in an optimistic transaction of its own, which is discarded. Nothing is locked or sent
+/// to the stores, so it needs no write privileges.
+async fn try_out(
+    frame: &Frame,
+    reversal: &Reversal,
+    limit: usize,
+    request: &StatementRequest,
+) -> Result<ReversalReport> {
     let options = TxnOptions {
         mode: TxnMode::Optimistic,
         spill: Some(SpillConfig::default()),
@@ -132,37 +160,42 @@ async fn try_out(frame: &Frame, reversal: &Reversal, request: &StatementRequest)
     let ctx = frame.context(&TransactionState::default(), txn, request, false);
     let rules = bind_all_rules(reversal.tables.iter().map(|changed| &changed.table), ctx.bind_context(&[]))?;
     let _ = ctx.rules.set(rules);
-    let obstacles = ctx.cancel.run_until_cancelled(reversal.write(&ctx, OBSTACLES_MAX)).await;
+    let listed_max = limit.max(LISTED_OBSTACLES_MIN);
+    let report = ctx.cancel.run_until_cancelled(reversal.write(&ctx, listed_max, listed_max)).await;
     if let Some(txn) = ctx.txn.active_transaction() {
         txn.rollback().await?;
     }
-    obstacles.ok_or(Error::QueryInterrupted)?
+    report.ok_or(Error::QueryInterrupted)?
 }
 
-/// Builds a preview: the verdict, the obstacles, the row counts, and the first `limit` rows of each table.
+/// Builds a preview: the verdict, the obstacles or the skipped conflicts, the row counts, and the first `limit`
+/// rows of each table.
 fn preview(
     reversal: Option<&Reversal>,
-    obstacles: Vec<Obstacle>,
-    limit: u64,
+    report: ReversalReport,
+    limit: usize,
     ctx: &StatementContext,
 ) -> Result<ShowResult> {
-    let verdict = if obstacles.is_empty() { "can be undone" } else { "cannot be undone" };
+    let is_possible = report.obstacles.is_empty();
+    let verdict = match report.skipped_count {
+        _ if !is_possible => "cannot be undone".to_owned(),
+        0 => "can be undone".to_owned(),
+        1 => "can be undone, except for 1 row".to_owned(),
+        count => format!("can be undone, except for {count} rows"),
+    };
     let null = || Datum::Null;
     let mut rows = vec![vec![string("verdict"), null(), null(), null(), null(), string(verdict)]];
-    for Obstacle { table, key, reason } in obstacles {
-        rows.push(vec![
-            string("obstacle"),
-            opt_string(table),
-            null(),
-            null(),
-            opt_string(key),
-            string(reason),
-        ]);
+    // Beside obstacles, all rows of the transaction are listed as its changes, and none is skipped.
+    let (kind, listed) =
+        if is_possible { ("skipped", report.skipped) } else { ("obstacle", report.obstacles) };
+    for Obstacle { table, key, reason } in listed {
+        rows.push(vec![string(kind), opt_string(table), null(), null(), opt_string(key), string(reason)]);
     }
     let result = ShowResult::empty("Kind:16 Table:129 Action:16 Rows:n Key:text Details:text");
     let Some(reversal) = reversal else { return Ok(result.with_rows(rows)) };
+    let changes = if is_possible { &report.reversed } else { &reversal.changes };
     for changed in &reversal.tables {
-        let counts = reversal.changes.counts(&changed.table);
+        let counts = changes.counts(&changed.table);
         for (action, count) in
             [("delete", counts.inserted), ("update", counts.updated), ("insert", counts.deleted)]
         {
@@ -175,8 +208,8 @@ fn preview(
     let mut memory = ctx.memory.reserve();
     for changed in &reversal.tables {
         let table = &*changed.table;
-        let mut left = usize::try_from(limit).unwrap_or(usize::MAX);
-        let mut pages = reversal.changes.pages(table);
+        let mut left = limit;
+        let mut pages = changes.pages(table);
         while left > 0
             && let Some(mut page) = pages.next(&ctx.eval)?
         {
