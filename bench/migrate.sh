@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# A migration from MySQL: the copy, the rate at which a backlog is applied, the comparison, and the pause of a cutover.
+# A migration from MySQL: the copy beside an import of the same rows, the rate at which a backlog is applied, the
+# comparison, and the pause of a cutover.
 #   ROWS=5000000 is the size of the table, BACKLOG=50000 the number of transactions, and RATE=100 their number per second
 #   during the cutovers. BENCH_NODES=3 migrates to three nodes.
 set -euo pipefail
@@ -38,6 +39,14 @@ query "$replica" 'STOP REPLICA'
 start=$(date +%s%N)
 migrate start --source "mysql://root@127.0.0.1:$from/sbtest"
 report "Migration, copy of $rows rows" ms Rutile "$(elapsed "$start")"
+
+query "$from" 'SELECT * FROM sbtest.sbtest1' >"$work/rows.tsv"
+query "$to" 'CREATE DATABASE imported; CREATE TABLE imported.sbtest1 LIKE sbtest.sbtest1'
+start=$(date +%s%N)
+"$bin" import --server "127.0.0.1:$to" --checkpoint "$work/checkpoint" --table imported.sbtest1 \
+  --delimiter $'\t' "$work/rows.tsv" >&2
+report "Migration, \`rutile import\` of the same rows" ms Rutile "$(elapsed "$start")"
+rm "$work/rows.tsv"
 
 migrate stop
 load --threads=16 --events="$backlog" --time=0 run >/dev/null

@@ -55,6 +55,14 @@ groups:
         annotations:
           summary: "The binary log exceeds 100 GiB: shorten its retention or run PURGE BINARY LOGS."
           runbook: "docs/change-data-capture.md#retention-and-monitoring"
+      # A job that has stopped, or lags by more than a minute, is a RutileProblem.
+      - alert: RutileReplicationLags
+        expr: max(rutile_sql_replica_lag_seconds) > 10 or max(rutile_health_way_back_lag_seconds) > 10
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A migration, a standby or the way back stays more than 10 seconds behind."
+          runbook: "docs/operations/runbooks.md#replication-behind"
   # PD's view, for as long as no SQL server runs the health checks.
   - name: rutile-without-sql
     rules:

@@ -161,13 +161,21 @@ impl Console {
     pub(crate) fn health_metrics(&self) -> String {
         let latest = self.assessment.lock().clone();
         let age_s = latest.as_ref().map_or(self.started_at, |latest| latest.finished_at).elapsed().as_secs();
+        let way_back_lag_s =
+            latest.as_ref().and_then(|latest| latest.survey.replication.way_back.as_ref()?.lag_s);
         let mut findings = latest.map(|latest| latest.findings.clone()).unwrap_or_default();
         let mut local = rutile_health::local_findings();
         local.retain(|own| {
             !findings.iter().any(|known| known.check == own.check && known.severity == own.severity)
         });
         findings.append(&mut local);
-        let name = "rutile_health_survey_age_seconds";
-        format!("{}# TYPE {name} gauge\n{name} {age_s}\n", checks::metrics(&findings))
+        let mut text = checks::metrics(&findings);
+        for (name, value) in [
+            ("rutile_health_survey_age_seconds", age_s as f64),
+            ("rutile_health_way_back_lag_seconds", way_back_lag_s.map_or(f64::NAN, |lag_s| lag_s as f64)),
+        ] {
+            text += &format!("# TYPE {name} gauge\n{name} {value}\n");
+        }
+        text
     }
 }

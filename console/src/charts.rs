@@ -1,6 +1,6 @@
 //! Charts, rendered as inline SVG. The style sheet colors text and lines, so that they follow dark mode.
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use plotters::coord::Shift;
 use plotters::prelude::*;
 use rutile_history::metrics::HistorySample;
@@ -30,7 +30,7 @@ fn svg(
     label: &str,
     stretches: bool,
     draw: impl FnOnce(DrawingArea<SVGBackend<'_>, Shift>) -> DrawResult,
-) -> Markup {
+) -> Html {
     let mut text = String::new();
     if let Err(error) = draw(SVGBackend::with_string(&mut text, (width, height)).into_drawing_area()) {
         return html! { p { (error) } };
@@ -38,7 +38,7 @@ fn svg(
     let shapes = text.split_once('>').map_or("", |(_, rest)| rest).trim_end().trim_end_matches("</svg>");
     html! {
         svg role="img" aria-label=(label) viewBox={ "0 0 " (width) " " (height) } preserveAspectRatio=[stretches.then_some("none")] {
-            (PreEscaped(shapes.replace(" opacity=\"1\"", "").replace(" stroke=\"none\"", "")))
+            (Html::from_already_escaped(shapes.replace(" opacity=\"1\"", "").replace(" stroke=\"none\"", "")))
         }
     }
 }
@@ -50,7 +50,7 @@ pub fn line(
     window: Window,
     value: &dyn Fn(&HistorySample) -> Option<f64>,
     unit: fn(f64) -> String,
-) -> Markup {
+) -> Html {
     let points: Vec<(u64, f64)> =
         samples.iter().filter_map(|sample| Some((window.position(sample)?, value(sample)?))).collect();
     let max_value = points.iter().map(|(_, value)| *value).filter(|value| *value > 0.0).reduce(f64::max);
@@ -86,7 +86,7 @@ pub fn line(
 
 /// Draws a heat map with time from left to right and keys from top to bottom. `top` accesses per second get
 /// the brightest color.
-pub fn heat(label: &str, strip: &Strip, window: Window, top: f64) -> Markup {
+pub fn heat(label: &str, strip: &Strip, window: Window, top: f64) -> Html {
     let level = |rate: &f64| {
         (*rate > 0.0).then(|| (((rate / top).sqrt() * HEAT.len() as f64) as usize).min(HEAT.len() - 1))
     };

@@ -31,6 +31,7 @@ pub fn check(survey: &Survey) -> Vec<Finding> {
     findings.add_reported(&survey.processes);
     findings.check_cluster(survey);
     findings.check_backups(survey);
+    findings.0.extend(survey.replication.findings());
     survey.topology.stores.iter().for_each(|store| findings.check_store(store));
     findings.check_clocks(survey);
     survey.processes.iter().for_each(|process| findings.check_process(process, survey.now_ms / 1000));

@@ -6,6 +6,7 @@
 //! - [`assessment`] combines these for the console, the metrics and `rutile doctor`.
 //! - [`hot_spots`] names the tables and indexes whose load stays on one store.
 //! - `regressions` reports the statements that a new plan has slowed down.
+//! - [`replication`] checks the replication job, and the way back after a cutover.
 //! - `login` authenticates accounts.
 //! - `pages` renders the results.
 
@@ -23,6 +24,7 @@ pub mod progress;
 mod recorder;
 pub mod redundancy;
 mod regressions;
+pub mod replication;
 mod servers;
 pub mod survey;
 mod timeout;

@@ -17,6 +17,7 @@ use rutile_proto::release::Release;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
+use crate::replication::Replication;
 use crate::servers::GetStatus;
 use crate::timeout::{TIMEOUT, with_timeout};
 
@@ -224,6 +225,7 @@ pub struct Survey {
     pub time_zone_disagreement: Option<String>,
     /// Why the binary log has stopped, if it has.
     pub binlog_incident: Option<String>,
+    pub replication: Replication,
     /// The error if the topology could not be read from PD.
     pub pd_error: Option<String>,
     /// The error if the catalog could not be read from the stores.
@@ -263,6 +265,11 @@ impl Survey {
             with_timeout(rutile_binlog::service::incident(client))
         );
         processes.extend(servers.into_iter().flatten().flatten());
+        let catalog_error = backups.as_ref().err().or(binlog_incident.as_ref().err()).cloned();
+        let replication = match catalog_error {
+            Some(error) => Err(error),
+            None => Replication::read(client, peers).await,
+        };
         processes
             .iter_mut()
             .filter(|process| process.vitals.is_ok())
@@ -273,7 +280,8 @@ impl Survey {
             topology,
             processes,
             pd_error: None,
-            catalog_error: backups.as_ref().err().or(binlog_incident.as_ref().err()).cloned(),
+            catalog_error: replication.as_ref().err().cloned(),
+            replication: replication.unwrap_or_default(),
             backups: backups.unwrap_or_default(),
             enabled_release: enabled_release.ok(),
             time_zone_disagreement: time_zone_disagreement.unwrap_or_default(),

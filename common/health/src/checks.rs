@@ -41,6 +41,9 @@ pub const ALL: &[Check] = &[
     BACKUP_BEHIND,
     BINLOG_BEHIND,
     BINLOG_STOPPED,
+    REPLICATION_STOPPED,
+    REPLICATION_BEHIND,
+    WAY_BACK,
     JOB_FAILING,
 ];
 
@@ -58,6 +61,7 @@ pub const TOPICS: &[&str] = &[
     "accounts",
     "backups",
     "binlog",
+    "replication",
     "jobs",
 ];
 
@@ -277,6 +281,27 @@ pub const BINLOG_STOPPED: Check = Check::new(
     "binlog-stopped",
     "binlog",
     "Set rutile_binlog to OFF and then to ON, and provision its replicas and other consumers again.",
+);
+
+/// The job of a migration or a standby cluster does not run.
+pub const REPLICATION_STOPPED: Check = Check::new(
+    "replication-stopped",
+    "replication",
+    "Remove the cause, and run rutile migrate start. If the copy is no longer needed, run rutile migrate discard.",
+);
+
+/// The job of a migration or a standby cluster lags, or cannot reach its source.
+pub const REPLICATION_BEHIND: Check = Check::new(
+    "replication-behind",
+    "replication",
+    "Check the source and the network. The job continues by itself, for as long as the source keeps its binary log.",
+);
+
+/// After a cutover, the former source lags or does not follow the cluster.
+pub const WAY_BACK: Check = Check::new(
+    "way-back",
+    "replication",
+    "See SHOW REPLICA STATUS on the former source. If you no longer need the way back, retire it.",
 );
 
 /// A background job fails, or an error has stopped it.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use rutile_catalog::Catalog;
 use rutile_error::{Error, Result};
 use rutile_history::keys;
@@ -36,7 +36,7 @@ const LOAD_CHARTS: [(&str, fn(&ProcessLoad) -> Option<f64>, fn(f64) -> String); 
 /// # Errors
 ///
 /// Fails if PD cannot be queried.
-pub async fn page(request: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Html> {
     let client = &request.console.instance.client;
     let schema = request.console.instance.catalog.snapshot();
     let from = match request.query.show.parse().ok().and_then(RegionId::if_set) {
@@ -101,7 +101,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
 }
 
 /// Renders the CPU, memory and disk latency of the first nodes, or other processes.
-fn loads(request: &PageRequest, history: &(Window, Vec<HistorySample>)) -> Markup {
+fn loads(request: &PageRequest, history: &(Window, Vec<HistorySample>)) -> Html {
     let addresses: BTreeSet<&String> = history.1.iter().flat_map(|sample| sample.processes.keys()).collect();
     html! {
         h2 { "Load" }
@@ -119,7 +119,7 @@ fn loads(request: &PageRequest, history: &(Window, Vec<HistorySample>)) -> Marku
 }
 
 /// Renders the homes of the first databases, unless this server is not part of a node.
-fn homes(catalog: &Catalog, schema: &InfoSchema) -> Markup {
+fn homes(catalog: &Catalog, schema: &InfoSchema) -> Html {
     let names =
         schema.databases().map(|database| &database.info.name).filter(|name| !is_system_database(name));
     let homes: Vec<_> =
@@ -148,9 +148,9 @@ fn machines<'a>(
     topology: &'a Topology,
     servers: &'a Servers,
     is_down: &dyn Fn(&str) -> bool,
-) -> BTreeMap<&'a str, Vec<Markup>> {
-    let mut machines: BTreeMap<&str, Vec<Markup>> = BTreeMap::new();
-    let mut add = |address: &'a str, name: String, state: Markup| {
+) -> BTreeMap<&'a str, Vec<Html>> {
+    let mut machines: BTreeMap<&str, Vec<Html>> = BTreeMap::new();
+    let mut add = |address: &'a str, name: String, state: Html| {
         let (machine, port) = address.rsplit_once(':').unwrap_or(("not seen yet", ""));
         machines
             .entry(machine)

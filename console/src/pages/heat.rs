@@ -1,6 +1,6 @@
 //! Heat map page: key accesses over time.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use rutile_error::Result;
 use rutile_history::key_samples::Spot;
 use rutile_history::keys;
@@ -16,7 +16,7 @@ const HOT_KEY_SHARE_MIN: f64 = 0.1;
 /// # Errors
 ///
 /// Fails if the history cannot be read.
-pub async fn page(request: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Html> {
     let (window, samples) = request.history().await?;
     let instance = &request.console.instance;
     let (access_type, weight): (&str, fn(&Spot) -> u64) = match request.query.show.as_str() {

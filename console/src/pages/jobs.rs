@@ -1,6 +1,6 @@
 //! Jobs page: the list of SHOW JOBS, as the user's account may see it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use rutile_engine::job_list::{self, JobStatus};
 use rutile_error::Result;
 
@@ -13,7 +13,7 @@ const TITLES: [&str; 8] =
     ["Kind", "Target", "State", "Progress", "Time left", "Started (UTC)", "Server", "Details"];
 const TIME: &str = "%Y-%m-%d %H:%M:%S";
 
-fn rows(jobs: &[JobStatus]) -> Markup {
+fn rows(jobs: &[JobStatus]) -> Html {
     html! {
         @for job in jobs.iter().take(ROWS_MAX) {
             tr {
@@ -39,7 +39,7 @@ fn rows(jobs: &[JobStatus]) -> Markup {
 /// # Errors
 ///
 /// Fails if the jobs cannot be read from the cluster.
-pub async fn page(request: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Html> {
     let jobs = job_list::list(&request.console.instance, &request.user.access).await?;
     let (ended, current): (Vec<JobStatus>, Vec<JobStatus>) =
         jobs.into_iter().partition(|job| job.phase.has_ended());

@@ -19,10 +19,10 @@ use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
-use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::Result;
 use rutile_executor::system_tables::diagnosis;
@@ -223,7 +223,7 @@ impl PageRequest {
         names: &[&str],
         current: &str,
         choice: fn(&mut PageQuery) -> &mut String,
-    ) -> Markup {
+    ) -> Html {
         let link = |name: &str| {
             let mut query = self.query.clone();
             name.clone_into(choice(&mut query));
@@ -242,7 +242,7 @@ impl PageRequest {
     }
 
     /// Renders the links that choose a period, and that zoom and move the window.
-    fn periods(&self, window: Window) -> Markup {
+    fn periods(&self, window: Window) -> Html {
         let is_zoomed = !self.query.zoom.is_empty();
         let link = |period: Period| PageQuery {
             period: period.name.to_owned(),
@@ -273,7 +273,7 @@ impl PageRequest {
         (window, samples): &(Window, Vec<HistorySample>),
         value: &dyn Fn(&HistorySample) -> Option<f64>,
         unit: fn(f64) -> String,
-    ) -> Markup {
+    ) -> Html {
         let part = |number: u32| {
             let position =
                 |offset: f64| ((f64::from(number) + offset) / f64::from(ZOOM_PARTS)).clamp(0.0, 1.0);
@@ -294,7 +294,7 @@ impl PageRequest {
         }
     }
 
-    async fn page(&self, content: impl Future<Output = Result<Markup>>) -> Response {
+    async fn page(&self, content: impl Future<Output = Result<Html>>) -> Response {
         let content = tokio::time::timeout(TIMEOUT, content)
             .await
             .map_err(|_| "The cluster is not responding.".to_owned())
@@ -331,7 +331,7 @@ impl PageRequest {
     }
 }
 
-fn document(title: &str, is_live: bool, body: &Markup) -> Html<String> {
+fn document(title: &str, is_live: bool, body: &Html) -> axum::response::Html<String> {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -346,14 +346,18 @@ fn document(title: &str, is_live: bool, body: &Markup) -> Html<String> {
             body { (body) }
         }
     };
-    Html(page.into_string())
+    axum::response::Html(page.into_string())
+}
+
+fn is_empty(fragment: &Html) -> bool {
+    fragment.clone().into_string().is_empty()
 }
 
 /// Renders a table that scrolls horizontally on narrow screens. Shows `empty_text` instead if there are no
 /// rows.
-fn table(label: &str, titles: &[&str], rows: &Markup, empty_text: &str) -> Markup {
+fn table(label: &str, titles: &[&str], rows: &Html, empty_text: &str) -> Html {
     html! {
-        @if rows.0.is_empty() { p.quiet { (empty_text) } } @else {
+        @if is_empty(rows) { p.quiet { (empty_text) } } @else {
             .card.scrolls tabindex="0" role="region" aria-label=(label) {
                 table { thead { tr { @for title in titles { th scope="col" { (title) } } } } tbody { (rows) } }
             }
@@ -377,11 +381,11 @@ fn moment(unix_s: &str) -> String {
 }
 
 /// Renders the rows of a statement with `render`, or else its error.
-fn or_error(rows: Result<Vec<Vec<String>>, String>, render: impl FnOnce(&[Vec<String>]) -> Markup) -> Markup {
+fn or_error(rows: Result<Vec<Vec<String>>, String>, render: impl FnOnce(&[Vec<String>]) -> Html) -> Html {
     rows.map_or_else(|reason| html! { p.verdict.problem role="alert" { (reason) } }, |rows| render(&rows))
 }
 
-fn login_page(error: Option<String>) -> Html<String> {
+fn login_page(error: Option<String>) -> axum::response::Html<String> {
     let body = html! {
         main.login {
             h1 { "Rutile" }

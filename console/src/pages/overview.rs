@@ -1,6 +1,6 @@
 //! Overview page: cluster health and key metrics.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use rutile_error::Result;
 use rutile_health::Severity;
 use rutile_history::metrics::HistorySample;
@@ -25,7 +25,7 @@ const FINDINGS_MAX: usize = 30;
 /// # Errors
 ///
 /// Currently never fails: errors are shown as findings.
-pub async fn page(request: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Html> {
     // Show the findings even if the history cannot be read.
     let (assessment, history) =
         tokio::join!(request.console.recent_assessment(Depth::Full), with_timeout(request.history()));

@@ -1,6 +1,6 @@
 //! Runbook page: the section of the runbooks that a finding links to.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use rutile_error::Result;
 
 use super::PageRequest;
@@ -12,7 +12,7 @@ const RUNBOOKS: &str = include_str!("../../../docs/operations/runbooks.md");
 /// # Errors
 ///
 /// Never fails.
-pub async fn page(request: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Html> {
     let is_shown = |section: &&str| section.lines().next() == Some(request.query.show.as_str());
     let text = RUNBOOKS.split("\n## ").find(is_shown).unwrap_or(RUNBOOKS);
     Ok(html! {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_engine::instance::kill::KillRequest;
 use rutile_engine::instance::resource_groups::GroupUsage;
@@ -30,7 +30,7 @@ const TEXT_BYTES_MAX: usize = 1500;
 /// # Errors
 ///
 /// Currently never fails: stores and servers that do not respond are skipped.
-pub async fn page(request: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Html> {
     let instance = &request.console.instance;
     let can_kill = request.user.access.has_any_global(KILL_PRIVILEGES);
     let (servers, waits, past_waits) = tokio::join!(
@@ -87,7 +87,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     })
 }
 
-fn past_lock_waits(waits: &[Vec<String>]) -> Markup {
+fn past_lock_waits(waits: &[Vec<String>]) -> Html {
     let party = |connection: &str, text: &str| {
         html! {
             @if connection.is_empty() { span.quiet { "unknown" } } @else {
@@ -113,7 +113,7 @@ fn past_lock_waits(waits: &[Vec<String>]) -> Markup {
 }
 
 /// Renders the usage of the resource groups, summed over the servers.
-fn resource_groups(servers: &[ServerStatus]) -> Markup {
+fn resource_groups(servers: &[ServerStatus]) -> Html {
     let mut groups: BTreeMap<&str, GroupUsage> = BTreeMap::new();
     for usage in servers.iter().flat_map(|server| &server.groups) {
         let sum = groups.entry(usage.name.as_str()).or_default();
@@ -145,7 +145,7 @@ fn resource_groups(servers: &[ServerStatus]) -> Markup {
     table("Resource groups", &titles, &rows, "No resource groups.")
 }
 
-fn buttons(session: &ActiveSession) -> Markup {
+fn buttons(session: &ActiveSession) -> Html {
     html! {
         form method="post" action="/sessions" {
             input type="hidden" name="connection" value=(session.id);

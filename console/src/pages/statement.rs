@@ -1,7 +1,7 @@
 //! The page of one statement: its latencies over time, index advice, errors, plans and slowest executions.
 //! All but the charts are queries of the logged-in account, which therefore sees only what it may.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use rutile_cluster::records;
 use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::Result;
@@ -39,7 +39,7 @@ fn per_execution(sum: u64, totals: &StatementTotals) -> f64 {
 /// # Errors
 ///
 /// Fails if the history cannot be read.
-pub async fn page(request: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Html> {
     let database = request.query.database.as_str();
     let digest = hex::decode(&request.query.digest).ok().and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
     let id = statement_id(Some(database).filter(|name| !name.is_empty()), digest.as_ref());
@@ -88,7 +88,7 @@ async fn text_of(id: u64, request: &PageRequest) -> Result<Option<String>> {
     Ok(summary.and_then(|summary| summary.digest).map(|(_, text)| text))
 }
 
-fn advice(rows: &[Vec<String>]) -> Markup {
+fn advice(rows: &[Vec<String>]) -> Html {
     html! {
         @if let Some([_, _, before, after]) = rows.first().map(Vec::as_slice) {
             h2 { "Index advice" }
@@ -100,7 +100,7 @@ fn advice(rows: &[Vec<String>]) -> Markup {
     }
 }
 
-fn plans(rows: &[Vec<String>]) -> Markup {
+fn plans(rows: &[Vec<String>]) -> Html {
     let current_us = rows.first().and_then(|row| row.get(4)).map_or(0.0, |median| number(median));
     html! {
         @if rows.is_empty() { p.quiet { "No plan." } }
@@ -124,7 +124,7 @@ fn plans(rows: &[Vec<String>]) -> Markup {
     }
 }
 
-fn errors(rows: &[Vec<String>]) -> Markup {
+fn errors(rows: &[Vec<String>]) -> Html {
     let rows = html! {
         @for row in rows {
             @if let [_, code, count, message] = &row[..] { tr { td { (code) } td { (count) } td { (message) } } }
@@ -133,7 +133,7 @@ fn errors(rows: &[Vec<String>]) -> Markup {
     table("Errors", &["Error", "Executions", "Message"], &rows, "None since the servers started.")
 }
 
-fn executions(rows: &[Vec<String>]) -> Markup {
+fn executions(rows: &[Vec<String>]) -> Html {
     html! {
         @if rows.is_empty() { p.quiet { "None has been kept since the servers started." } }
         @for row in rows {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use rutile_cluster::records;
 use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::Result;
@@ -39,7 +39,7 @@ struct Entry {
 /// # Errors
 ///
 /// Fails if the history cannot be read.
-pub async fn page(request: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Html> {
     let query = &request.query;
     let view = if query.show == "index advice" { "index advice" } else { "statements" };
     let views = request.switch("View", &["statements", "index advice"], view, |query| &mut query.show);
@@ -123,11 +123,7 @@ async fn add_unrecorded(request: &PageRequest, entries: &mut Vec<Entry>) {
     }
 }
 
-fn card(
-    Entry { description, totals, is_since_start }: &Entry,
-    query: &PageQuery,
-    total_micros: u64,
-) -> Markup {
+fn card(Entry { description, totals, is_since_start }: &Entry, query: &PageQuery, total_micros: u64) -> Html {
     let link = description.digest.clone().map(|digest| {
         PageQuery { database: description.database.clone(), digest, ..query.shared() }.link(STATEMENT.0)
     });
@@ -151,7 +147,7 @@ fn card(
     }
 }
 
-fn advice(indexes: &[Vec<String>]) -> Markup {
+fn advice(indexes: &[Vec<String>]) -> Html {
     let rows = html! {
         @for row in indexes {
             @if let [statement, gain, saved, statements] = &row[..] {

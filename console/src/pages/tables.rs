@@ -1,6 +1,6 @@
 //! Tables page: the largest tables that the account can see.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::Result;
 
@@ -12,7 +12,7 @@ use crate::units;
 /// # Errors
 ///
 /// Never fails: the error of the statement is a part of the page.
-pub async fn page(request: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Html> {
     let list = |tables: &[Vec<String>]| {
         let size = |row: &Vec<String>| row.iter().rev().take(2).map(|bytes| number(bytes)).sum::<f64>();
         let largest = tables.first().map_or(0.0, size).max(1.0);

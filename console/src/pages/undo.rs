@@ -1,18 +1,18 @@
 //! Undo page: the recent transactions on a table, and the preview of a reversal. Both are statements of the
 //! logged-in account, which therefore sees only what it may read. The page changes nothing.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use rutile_engine::session::console::ConsoleQuery;
 use rutile_error::Result;
 
-use super::{PageRequest, table};
+use super::{PageRequest, is_empty, table};
 
 /// Renders the undo page.
 ///
 /// # Errors
 ///
 /// Never fails: the error of a statement is a part of the page.
-pub async fn page(request: &PageRequest) -> Result<Markup> {
+pub async fn page(request: &PageRequest) -> Result<Html> {
     let query = &request.query;
     let content = match query.transaction.parse::<u64>() {
         Ok(id) => request.run(ConsoleQuery::Preview { id }).await.map(|rows| preview(id, &rows)),
@@ -37,11 +37,14 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     })
 }
 
-fn list(request: &PageRequest, transactions: &[Vec<String>]) -> Markup {
+fn list(request: &PageRequest, transactions: &[Vec<String>]) -> Html {
     let rows = html! {
         @for transaction in transactions {
             tr {
-                @for value in transaction { td.unbroken { (value) } }
+                @if let Some((statement, others)) = transaction.split_last() {
+                    @for value in others { td.unbroken { (value) } }
+                    td { code { (statement) } }
+                }
                 td {
                     form method="get" action="/undo" {
                         input type="hidden" name="database" value=(request.query.database);
@@ -52,7 +55,8 @@ fn list(request: &PageRequest, transactions: &[Vec<String>]) -> Markup {
             }
         }
     };
-    let titles = ["Transaction", "Commit time", "Inserted", "Updated", "Deleted", "Reversal"];
+    let titles =
+        ["Transaction", "Commit time", "Inserted", "Updated", "Deleted", "Account", "Statement", "Reversal"];
     table(
         "Transactions",
         &titles,
@@ -62,7 +66,7 @@ fn list(request: &PageRequest, transactions: &[Vec<String>]) -> Markup {
 }
 
 /// Renders the rows of DRY RUN, whose columns are the kind, table, action, row count, key and details.
-fn preview(id: u64, rows: &[Vec<String>]) -> Markup {
+fn preview(id: u64, rows: &[Vec<String>]) -> Html {
     let section = |kind: &str, columns: &[usize]| {
         html! {
             @for row in rows.iter().filter(|row| row[0] == kind) {
@@ -72,10 +76,14 @@ fn preview(id: u64, rows: &[Vec<String>]) -> Markup {
     };
     let obstacles = section("obstacle", &[1, 4, 5]);
     html! {
-        @if obstacles.0.is_empty() {
+        @if is_empty(&obstacles) {
             p.verdict.well { "This transaction can be undone with " code { "FLASHBACK TRANSACTION " (id) } }
         } @else {
             p.verdict.problem { "Transaction " (id) " cannot be undone." }
+            p.quiet {
+                "Rows that have changed since can be left out. Preview that with "
+                code { "FLASHBACK TRANSACTION " (id) " SKIP CONFLICTS DRY RUN" }
+            }
             h2 { "Obstacles" }
             (table("Obstacles", &["Table", "Key", "Reason"], &obstacles, ""))
         }

@@ -29,6 +29,7 @@ const STRING: u8 = 12;
 const OPAQUE: u8 = 15;
 
 /// Column type codes of opaque values.
+const OPAQUE_TIMESTAMP: u8 = 7;
 const OPAQUE_DATE: u8 = 10;
 const OPAQUE_TIME: u8 = 11;
 const OPAQUE_DATETIME: u8 = 12;
@@ -81,6 +82,7 @@ fn put_value(out: &mut Vec<u8>, value: &Json) -> Option<u8> {
         }
         Json::Date(date) => put_opaque(out, OPAQUE_DATE, &date.0.to_le_bytes()),
         Json::DateTime(time) => put_opaque(out, OPAQUE_DATETIME, &time.0.to_le_bytes()),
+        Json::Timestamp(time) => put_opaque(out, OPAQUE_TIMESTAMP, &time.0.to_le_bytes()),
         Json::Time(time) => put_opaque(out, OPAQUE_TIME, &packed_time(*time).to_le_bytes()),
         Json::Opaque(code, data) => put_opaque(out, *code, data),
         Json::Array(elements) => put_container(out, SMALL_ARRAY, &[], elements.iter().collect())?,

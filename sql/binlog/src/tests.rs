@@ -79,6 +79,7 @@ fn table(name: &str, names: &str, types: Vec<FieldType>, key: &[(usize, Option<u
         triggers: vec![],
         has_old_letter_case: false,
         has_instant_columns: false,
+        is_unpublished: false,
     }
 }
 

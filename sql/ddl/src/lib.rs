@@ -210,6 +210,7 @@ fn table_like(
     definition::generated_key::check_copy(&table, ctx)?;
     table.auto_increment = 0;
     table.auto_increment_epoch = 0;
+    table.is_unpublished = false;
     table.create_time_ms = rutile_catalog::service::now_ms();
     Ok(table)
 }

@@ -20,10 +20,13 @@ use rutile_cluster::jobs::{Attempt, JobKey, JobKind, PendingJob, Placement, Serv
 use rutile_cluster::tasks::{ClusterTask, FailoverDelay};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
+use rutile_executor::bulk::ranges;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::release::Release;
 use rutile_replication::host::{AttemptInputs, Failure, HostFuture, ReplicaHost};
 use rutile_schema::model::replica::{
-    BinlogPosition, Checkpoint, Hold, ReplicaJob, ReplicaReport, ReplicaState, ReplicaStatus, StatementId,
+    BinlogPosition, Checkpoint, Hold, RecopyRequest, ReplicaJob, ReplicaReport, ReplicaState, ReplicaStatus,
+    SourceTable, StatementId,
 };
 use rutile_schema::model::variables::StoredVariables;
 use rutile_schema::model::{CatalogChange, InfoSchema};
@@ -139,8 +142,35 @@ impl ReplicaHost for Applier {
         self.fence.advance(&self.instance.client, position).map_err(|error| error.to_string()).boxed()
     }
 
+    fn roll_back_ranges(&self) -> HostFuture<'_, ()> {
+        Box::pin(async {
+            let rolled_back = ranges::roll_back(&self.fence, &self.instance.catalog).await;
+            let keys = rolled_back.map_err(|error| error.to_string())?;
+            if keys > 0 {
+                tracing::warn!(keys, "replication has rolled back unfinished ranges");
+            }
+            Ok(())
+        })
+    }
+
     fn name_statement(&self, statement: Option<StatementId>) {
         *self.fence.statement.lock() = statement;
+    }
+
+    fn request_recopy(&self, tables: Vec<SourceTable>) -> HostFuture<'_, bool> {
+        Box::pin(async move {
+            if Release::enabled() < Release(0, 6, 0) {
+                return Ok(false);
+            }
+            let requested = change_job(&self.instance.catalog, |current, schema, revision| {
+                match current.as_mut().filter(|current| **current == self.job) {
+                    Some(job) => request_recopy(job, tables.clone(), schema, revision),
+                    // The next run meets the same statement.
+                    None => Ok(()),
+                }
+            });
+            requested.await.map(|()| true).map_err(|error| error.to_string())
+        })
     }
 
     fn hold(&self) -> HostFuture<'_, Option<Hold>> {
@@ -212,7 +242,7 @@ async fn replicate(
     let address = listener.local_addr().map_err(no_port)?;
     let (fence, progress) = ReplicaFence::claim(client, &job, attempt.claimant()).await?;
     let snapshot = client.snapshot(client.timestamp().await?);
-    let state: String = Record::State.read(&snapshot, &job).await?.unwrap_or_default();
+    let state: String = Record::State.read_of_any_job(&snapshot).await?.unwrap_or_default();
     let notes: Vec<String> = Record::Notes.read(&snapshot, &job).await?.unwrap_or_default();
     let report = ReplicaReport { source: None, lag_s: None, ..read_report(&snapshot, &job).await? };
     let mut stored = (StoredReport::default(), notes.len());
@@ -227,7 +257,12 @@ async fn replicate(
     });
     let inputs = AttemptInputs {
         job: job.clone(),
-        checkpoint: Checkpoint { position: progress.position, is_copied: progress.is_copied, state },
+        checkpoint: Checkpoint {
+            position: progress.position,
+            is_copied: progress.is_copied,
+            recopied: progress.recopied,
+            state,
+        },
         applied_statement: progress.statement,
         address,
         user: applier.user.clone(),
@@ -267,7 +302,8 @@ async fn replicate(
         let mut report = applier.report.lock();
         report.source = None;
         report.lag_s = None;
-        report.error = Some(message.clone());
+        // A final error belongs to the job's state. In the report, it would announce a retry.
+        report.error = (!is_final).then(|| message.clone());
     }
     applier.publish(&mut stored).await?;
     if !is_final {
@@ -297,12 +333,43 @@ pub(crate) async fn change_job(
         let mut variables = StoredVariables::clone(schema.variables());
         variables.revision += 1;
         change(&mut variables.replica, schema, variables.revision)?;
+        if Release::enabled() < Release(0, 6, 0) && variables.replica.as_ref().is_some_and(ReplicaJob::needs_release_0_6) {
+            return Err(Error::not_supported(
+                "table filters, rate limits, changed text and copying a table again before the upgrade is finalized",
+            ));
+        }
         if variables.replica.as_ref() == schema.replica_job() {
             return Ok(Vec::new());
         }
+        crate::instance::cutover::update_former_job(&mut variables, schema.replica_job());
         Ok(vec![CatalogChange::PutVariables(Arc::new(variables))])
     });
     changed.await
+}
+
+/// Records that tables must be copied again. A running job begins a new run, because the definition of a
+/// run does not change.
+///
+/// # Errors
+///
+/// Fails if the job does not follow the database of a table.
+pub(crate) fn request_recopy(
+    job: &mut ReplicaJob,
+    tables: Vec<SourceTable>,
+    schema: &InfoSchema,
+    revision: u64,
+) -> Result<()> {
+    if let Some(table) = tables.iter().find(|table| !schema.is_replicated(&table.database)) {
+        return Err(Error::ReplicaRefused {
+            reason: format!("the job does not follow the database {}", table.database),
+        });
+    }
+    job.recopies.retain(|request| !tables.contains(&request.table));
+    job.recopies.extend(tables.into_iter().map(|table| RecopyRequest { table, revision }));
+    if job.run().is_some() {
+        job.state = ReplicaState::Running { run: revision };
+    }
+    Ok(())
 }
 
 /// Places, renews or, for `None`, ends the hold on the job.
@@ -343,17 +410,27 @@ pub fn status(instance: &Instance, ts: Option<Timestamp>) -> BoxFuture<'_, Resul
             Some(ts) => ts,
             None => instance.client.timestamp().await?,
         };
-        let snapshot = instance.client.snapshot(ts);
-        let Progress { position, is_copied, .. } = Progress::read(&snapshot, &job).await?;
-        let report = read_report(&snapshot, &job).await?;
-        let notes: Vec<String> = Record::Notes.read(&snapshot, &job).await?.unwrap_or_default();
-        Ok(Some(ReplicaStatus {
-            settings: job.settings,
-            state: job.state,
-            position,
-            is_copied,
-            report,
-            notes,
-        }))
+        read_status(&instance.client.snapshot(ts), job).await.map(Some)
+    })
+}
+
+/// Reads the status of a job in a snapshot. This needs no SQL server.
+///
+/// # Errors
+///
+/// Fails if its records cannot be read.
+pub async fn read_status(snapshot: &Snapshot, job: ReplicaJob) -> Result<ReplicaStatus> {
+    let Progress { position, is_copied, recopied, .. } = Progress::read(snapshot, &job).await?;
+    let is_recopying = is_copied && recopied < job.recopy_revision();
+    let report = read_report(snapshot, &job).await?;
+    let notes: Vec<String> = Record::Notes.read(snapshot, &job).await?.unwrap_or_default();
+    Ok(ReplicaStatus {
+        settings: job.settings,
+        state: job.state,
+        position,
+        is_copied: is_copied && !is_recopying,
+        is_recopying,
+        report,
+        notes,
     })
 }

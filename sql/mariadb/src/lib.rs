@@ -8,6 +8,7 @@
 //! converted by [`sql_mode_names`] and [`collation_by_id`], and the values in its rows by [`PluginType`].
 //!
 //! [`strip_clauses`] makes the few edits that the statements in MySQL's own binlog need.
+//! [`strip_file_clauses`] removes what concerns only the files of either server.
 
 mod accounts;
 mod alter;
@@ -15,6 +16,7 @@ mod collations;
 mod columns;
 mod dump;
 mod expressions;
+mod files;
 mod head;
 mod keys;
 mod mysql;
@@ -30,6 +32,7 @@ mod types;
 
 pub use self::collations::{collation, collation_by_id};
 pub use self::dump::DumpTranslator;
+pub use self::files::strip_file_clauses;
 pub use self::head::Subject;
 pub use self::mysql::{Ignored, strip_clauses};
 pub use self::report::Report;

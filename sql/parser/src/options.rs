@@ -3,11 +3,12 @@
 use std::num::NonZeroU32;
 
 use rutile_types::{Charset, SqlMode};
+use serde::{Deserialize, Serialize};
 
 use crate::name_case::NameCase;
 
 /// The `sql_mode` flags and other settings that affect parsing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash, Serialize, Deserialize)]
 pub struct ParseOptions {
     /// `"x"` is an identifier.
     pub ansi_quotes: bool,
@@ -27,6 +28,7 @@ pub struct ParseOptions {
     pub source_version: Option<NonZeroU32>,
     /// The character set of text that has not been [converted to UTF-8](crate::text::charset). Such text can
     /// be split into tokens, but must be converted before it is parsed.
+    #[serde(skip)]
     pub charset: Option<Charset>,
 }
 

@@ -2,6 +2,7 @@
 //! creators.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
@@ -12,11 +13,12 @@ use rutile_transfer::load::TableName;
 use rutile_transfer::remote::{client_error, error_code, literal};
 use rutile_types::{Charset, SqlMode};
 
-use super::scope::is_one_of;
+use super::scope::{Scope, is_one_of};
 use super::source::{Flavor, SESSION_SETUP, Source, read_error, text};
+use super::zone::{SYSTEM, SourceZone, ZoneName};
 
-/// The errors for a view that uses a database, table or view which does not exist.
-const MISSING_OBJECT_ERRORS: [u16; 3] = [1049, 1146, 1356];
+/// The errors for a view that uses a database, table, view or function which does not exist.
+const MISSING_OBJECT_ERRORS: [u16; 4] = [1049, 1146, 1305, 1356];
 
 /// The kinds of objects, in the order in which they can be created. Only MariaDB has sequences and packages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +61,8 @@ pub struct Object {
     pub engine: String,
     pub size_bytes: u64,
     pub rows: u64,
+    /// The table of a trigger.
+    trigger_table: String,
 }
 
 impl Object {
@@ -69,6 +73,18 @@ impl Object {
             engine: String::new(),
             size_bytes: 0,
             rows: 0,
+            trigger_table: String::new(),
+        }
+    }
+
+    /// Returns the name of a table or view, or of the table that a trigger belongs to.
+    pub fn table(&self) -> Option<TableName> {
+        match self.kind {
+            ObjectKind::Table | ObjectKind::View | ObjectKind::Sequence => Some(self.name.clone()),
+            ObjectKind::Trigger => {
+                Some(TableName { database: self.name.database.clone(), table: self.trigger_table.clone() })
+            }
+            _ => None,
         }
     }
 
@@ -97,8 +113,8 @@ pub async fn list(conn: &mut Conn, databases: &[String]) -> Result<Vec<Object>> 
             is_one_of("routine_schema", databases)
         ),
         format!(
-            "SELECT trigger_schema, trigger_name, 'TRIGGER' FROM information_schema.triggers WHERE {} \
-             ORDER BY action_order",
+            "SELECT trigger_schema, trigger_name, 'TRIGGER', NULL, NULL, NULL, event_object_table \
+             FROM information_schema.triggers WHERE {} ORDER BY action_order",
             is_one_of("trigger_schema", databases)
         ),
         format!(
@@ -124,11 +140,19 @@ pub async fn list(conn: &mut Conn, databases: &[String]) -> Result<Vec<Object>> 
                 engine: text(row, 3),
                 size_bytes: text(row, 4).parse().unwrap_or_default(),
                 rows: text(row, 5).parse().unwrap_or_default(),
+                trigger_table: text(row, 6),
                 ..Object::new(kind, text(row, 0), text(row, 1))
             });
         }
     }
     objects.sort_by_key(|object| object.kind);
+    Ok(objects)
+}
+
+/// Like [`list`], but leaves out the tables and views that are not followed, and their triggers.
+pub async fn list_followed(conn: &mut Conn, databases: &[String], scope: &Scope) -> Result<Vec<Object>> {
+    let mut objects = list(conn, databases).await?;
+    objects.retain(|object| object.table().is_none_or(|name| scope.selects(&name)));
     Ok(objects)
 }
 
@@ -138,6 +162,8 @@ pub struct Definition {
     pub object: Object,
     /// The SET statement that restores the settings of the creating session, if they matter.
     settings: Option<String>,
+    /// The source's `SYSTEM` zone, if the object is an event in that zone.
+    system_zone: Option<Arc<SourceZone>>,
     /// In the character set of that session.
     pub statements: Vec<Vec<u8>>,
     /// The object is a view that does not work on the source either.
@@ -146,8 +172,12 @@ pub struct Definition {
 
 impl Definition {
     /// Creates the object, and leaves the session with the object's settings. An existing database is kept.
-    pub async fn create(&self, copy: &mut Conn) -> mysql_async::Result<()> {
+    /// `zone` is the copy's name for its `system_zone`.
+    async fn create(&self, copy: &mut Conn, zone: Option<&ZoneName>) -> mysql_async::Result<()> {
         copy.query_drop(SESSION_SETUP).await?;
+        if let Some(zone) = zone {
+            copy.query_drop(format!("SET time_zone = {}", literal(&zone.name))).await?;
+        }
         if self.object.kind != ObjectKind::Database {
             copy.query_drop(format!("USE {}", quoted(&self.object.name.database))).await?;
         }
@@ -168,7 +198,11 @@ pub async fn create_all(copy: &mut Conn, mut definitions: Vec<Definition>) -> Re
         let count = definitions.len();
         let mut skipped = Vec::new();
         for definition in std::mem::take(&mut definitions) {
-            let Err(error) = definition.create(copy).await else { continue };
+            let zone = match &definition.system_zone {
+                Some(zone) => Some(zone.name_on(copy).await?),
+                None => None,
+            };
+            let Err(error) = definition.create(copy, zone.as_ref()).await else { continue };
             let Error::Import(reason) = client_error(&error) else { return Err(error.into()) };
             let object = &definition.object;
             let lacks_object = MISSING_OBJECT_ERRORS.contains(&error_code(&error));
@@ -189,6 +223,8 @@ pub struct DefinitionReader {
     conn: Conn,
     is_mariadb: bool,
     source_version: u32,
+    is_rutile: bool,
+    system_zone: Arc<SourceZone>,
     /// The default collation of each database.
     collations: HashMap<String, String>,
     /// The translations so far, and the objects that have none.
@@ -205,6 +241,8 @@ impl DefinitionReader {
             conn,
             is_mariadb: source.flavor == Flavor::Mariadb,
             source_version: source.parser_version(),
+            is_rutile: source.flavor == Flavor::Rutile,
+            system_zone: Arc::new(SourceZone::read(source).await?),
             collations: collations.into_iter().collect(),
             report: Report::default(),
         })
@@ -239,12 +277,13 @@ impl DefinitionReader {
         if at > 1 {
             // MariaDB and MySQL 5.7 have modes that no longer exist.
             let modes: Vec<&str> = sql_mode.split(',').filter(|mode| SqlMode::parse(mode).is_ok()).collect();
-            let time_zone = if kind == ObjectKind::Event { text(&row, 2) } else { "SYSTEM".to_owned() };
-            settings.push(format!(
-                "sql_mode = {}, time_zone = {}",
-                literal(&modes.join(",")),
-                literal(&time_zone)
-            ));
+            settings.push(format!("sql_mode = {}", literal(&modes.join(","))));
+        }
+        let mut system_zone = None;
+        if kind == ObjectKind::Event && text(&row, 2).eq_ignore_ascii_case(SYSTEM) {
+            system_zone = Some(Arc::clone(&self.system_zone));
+        } else if kind == ObjectKind::Event {
+            settings.push(format!("time_zone = {}", literal(&text(&row, 2))));
         }
         if row.len() > at + 2 {
             let mut collation = text(&row, at + 2);
@@ -279,8 +318,16 @@ impl DefinitionReader {
                 }
             }
         }
+        if !self.is_rutile && matches!(kind, ObjectKind::Database | ObjectKind::Table) {
+            let context = Context { database, source_version: self.source_version, ..Context::default() };
+            for statement in std::mem::take(&mut statements) {
+                let stripped = rutile_mariadb::strip_file_clauses(&statement, context);
+                self.report.add(&stripped);
+                statements.extend(stripped.statements);
+            }
+        }
         let settings = (!settings.is_empty()).then(|| format!("SET {}", settings.join(", ")));
-        Ok(Some(Definition { object: object.clone(), settings, statements, is_invalid }))
+        Ok(Some(Definition { object: object.clone(), settings, system_zone, statements, is_invalid }))
     }
 }
 

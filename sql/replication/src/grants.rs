@@ -62,6 +62,19 @@ pub fn has_any(grants: &[String], privileges: &[&str], is_global: bool) -> bool 
     })
 }
 
+/// Returns whether the lines of SHOW GRANTS give a privilege on all objects of a database. Grants on patterns
+/// of names do not count.
+pub fn has_on_database(grants: &[String], privilege: &str, database: &str) -> bool {
+    let level = format!("ON `{} . *", database.as_bytes().escape_ascii());
+    let mut applicable: Vec<Privilege> =
+        grants.iter().flat_map(|grant| Privilege::list(grant.as_bytes())).collect();
+    applicable.retain(|own| {
+        (own.object == GLOBAL_LEVEL || own.object == level)
+            && (own.name == "ALL PRIVILEGES" || own.name == privilege)
+    });
+    !applicable.is_empty() && applicable.iter().all(|own| !own.is_revoked)
+}
+
 /// Returns a GRANT up to its accounts, which a password hash may follow.
 pub fn without_grantees(grant: &[u8]) -> String {
     let sql = TokenEditor::new(grant, ParseOptions::default());

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rutile_schema::model::replica::{
-    BinlogPosition, Checkpoint, Hold, ReplicaJob, ReplicaReport, StatementId,
+    BinlogPosition, Checkpoint, Hold, ReplicaJob, ReplicaReport, SourceTable, StatementId,
 };
 
 /// The inputs of one attempt to run the job. Each attempt has an *epoch* of its own, and can change nothing
 /// once another has begun or the job has been stopped.
 pub struct AttemptInputs {
     pub job: ReplicaJob,
+    /// Until the job has stored one, its `state` is that of the last job that has.
     pub checkpoint: Checkpoint,
     /// The last schema change that has taken effect beyond the checkpoint's position.
     pub applied_statement: Option<StatementId>,
@@ -42,12 +43,20 @@ pub trait ReplicaHost: Send + Sync {
     fn save(&self, checkpoint: Checkpoint) -> HostFuture<'_, ()>;
 
     /// Stores a position after transactions that change no row. A transaction that changes rows stores its
-    /// position through [`POSITION_VARIABLE`].
+    /// position through `POSITION_VARIABLE`.
     fn advance(&self, position: BinlogPosition) -> HostFuture<'_, ()>;
+
+    /// Deletes what the unfinished bulk loads of earlier attempts have left in unpublished tables. It must
+    /// precede the attempt's first write.
+    fn roll_back_ranges(&self) -> HostFuture<'_, ()>;
 
     /// Names the schema change that is about to run. The name is stored with its effect, until the position
     /// advances.
     fn name_statement(&self, statement: Option<StatementId>);
+
+    /// Asks for tables to be copied again, as ADMIN RECOPY REPLICA TABLE does. That begins a new run of the job.
+    /// Returns false, and does nothing, until the upgrade to release 0.6 is finalized.
+    fn request_recopy(&self, tables: Vec<SourceTable>) -> HostFuture<'_, bool>;
 
     /// Reads the hold that is in force, if any.
     fn hold(&self) -> HostFuture<'_, Option<Hold>>;

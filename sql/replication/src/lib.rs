@@ -12,13 +12,18 @@
 
 pub mod accounts;
 pub mod binlog;
+pub mod channel;
 pub mod definitions;
 pub mod grants;
 pub mod host;
 mod job;
+pub mod load;
+pub mod probe;
 pub mod schema;
 pub mod scope;
 pub mod snapshot;
 pub mod source;
+pub mod values;
+pub mod zone;
 
 pub use self::job::replicate;

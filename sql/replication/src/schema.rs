@@ -3,7 +3,7 @@
 //! They equal the source's tables at the applied position, after translation. They are therefore what row
 //! events are decoded with, and they say how to read the same rows on both sides.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use mysql_async::Conn;
@@ -100,25 +100,17 @@ impl Table {
         self.indexes_of(names).unwrap_or_else(|| (0..self.columns.len()).collect())
     }
 
+    /// Returns whether a cascade can change the first column of the key, and so move a row to another range.
+    pub fn has_moving_rows(&self) -> bool {
+        self.foreign_keys.iter().any(|key| {
+            let columns = self.indexes_of(&key.columns).unwrap_or_default();
+            key.cascades_update && self.key.first().is_some_and(|first| columns.contains(first))
+        })
+    }
+
     /// Returns the quoted names of columns, with commas.
     pub fn column_list(&self, indexes: impl Iterator<Item = usize>) -> String {
         indexes.map(|index| quoted(&self.columns[index].name)).collect::<Vec<_>>().join(",")
-    }
-
-    /// Returns the select list that reads `columns` at full precision, with the same text on both sides.
-    pub fn select_list(&self) -> String {
-        let expression = |column: &Column| match (column.data_type.as_str(), quoted(&column.name)) {
-            // A sum would lose the sign of -0.
-            ("float" | "double", name) => format!("{name} * 1e0"),
-            // The invalid value reads as '', which may be a member. No member is this long.
-            ("enum", name) if column.column_type.contains("''") => {
-                format!("IF({name} + 0 = 0, REPEAT('?', 256), {name})")
-            }
-            // Normalize decimals in JSON to ordinary numbers, as a dump does.
-            ("json", name) => format!("CAST(CAST({name} AS CHAR) AS JSON)"),
-            (_, name) => name,
-        };
-        self.columns.iter().map(expression).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -210,10 +202,10 @@ impl Schema {
             table.foreign_keys[place].columns.push(column);
             table.foreign_keys[place].parent_columns.push(parent_column);
         }
-        Ok(Schema::new(scope.clone(), tables.into_values().collect()))
+        let selected = tables.into_values().filter(|table| scope.selects(&table.name));
+        Ok(Schema::new(scope.clone(), selected.collect()))
     }
 
-    /// Derives what follows from the tables' keys and foreign keys.
     /// Completes the tables with what follows from their keys: the key of each row, and the cascades.
     pub fn new(scope: Scope, tables: Vec<Table>) -> Schema {
         let mut tables: BTreeMap<TableName, Table> =
@@ -257,6 +249,21 @@ impl Schema {
     /// Finds a table by its name on either side.
     pub fn get(&self, name: &TableName) -> Option<&Arc<Table>> {
         self.tables.get(&self.scope.key(name))
+    }
+
+    /// Adds the tables whose changes can cascade to some tables, directly or through others. All are named
+    /// by [`Scope::key`].
+    pub fn with_cascading_parents(&self, mut names: BTreeSet<TableName>) -> BTreeSet<TableName> {
+        let mut unvisited: Vec<TableName> = names.iter().cloned().collect();
+        while let Some(name) = unvisited.pop() {
+            let keys = self.get(&name).into_iter().flat_map(|table| &table.foreign_keys);
+            for parent in keys.filter(|key| key.cascades()).map(|key| self.scope.key(&key.parent)) {
+                if names.insert(parent.clone()) {
+                    unvisited.push(parent);
+                }
+            }
+        }
+        names
     }
 
     /// Returns the tables in the order of their names.

@@ -1,21 +1,28 @@
-//! The databases that a job follows, and how the source's names map to those of the copy.
+//! The databases and tables that a job follows, and how the source's names map to those of the copy.
+
+use std::collections::BTreeSet;
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_parser::NameCase;
-use rutile_schema::model::replica::{ReplicaSettings, is_system_database};
+use rutile_schema::model::replica::{ReplicaSettings, SourceTable, TableFilter, is_system_database};
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::TableName;
 use rutile_transfer::names::SourceNames;
 use rutile_transfer::remote::literal;
 
-/// The followed databases, and the `lower_case_table_names` of both sides.
+/// The followed databases and tables, and the `lower_case_table_names` of both sides.
 #[derive(Debug, Clone, Default)]
 pub struct Scope {
     /// Empty means all.
     databases: Vec<String>,
+    /// The table filter, by [`Scope::key`]. Unless `included` is empty, no other tables are followed.
+    included: BTreeSet<TableName>,
+    excluded: BTreeSet<TableName>,
     pub source_case: u64,
     pub copy_case: u64,
+    /// Whether text that Rutile cannot store is [changed](crate::values::change_text) instead of refused.
+    pub accepts_changed_text: bool,
 }
 
 impl Scope {
@@ -27,7 +34,47 @@ impl Scope {
                  with --lower-case-table-names {source_case}, or add --ignore-lower-case-table-names"
             )));
         }
-        Ok(Scope { databases: settings.databases.clone(), source_case, copy_case })
+        let mut scope = Scope {
+            databases: settings.databases.clone(),
+            source_case,
+            copy_case,
+            accepts_changed_text: settings.accept_changed_text,
+            ..Scope::default()
+        };
+        scope.included = settings.tables.included.iter().map(|name| scope.key_of(name)).collect();
+        scope.excluded = settings.tables.excluded.iter().map(|name| scope.key_of(name)).collect();
+        Ok(scope)
+    }
+
+    /// Returns the scope that has only some of this one's tables. There must be at least one.
+    pub fn narrowed_to(&self, tables: &BTreeSet<TableName>) -> Scope {
+        Scope { included: tables.iter().map(|name| self.key(name)).collect(), ..self.clone() }
+    }
+
+    /// Returns the scope that lacks some of this one's tables.
+    pub fn without(&self, tables: &BTreeSet<TableName>) -> Scope {
+        let mut scope = self.clone();
+        scope.excluded.extend(tables.iter().map(|name| self.key(name)));
+        scope
+    }
+
+    /// Returns whether some tables of the followed databases may be left out.
+    pub fn filters_tables(&self) -> bool {
+        !self.included.is_empty() || !self.excluded.is_empty()
+    }
+
+    /// Returns whether the table filter lets a table or view of either side pass.
+    pub fn selects(&self, name: &TableName) -> bool {
+        if !self.filters_tables() {
+            return true;
+        }
+        let key = self.key(name);
+        (self.included.is_empty() || self.included.contains(&key)) && !self.excluded.contains(&key)
+    }
+
+    /// Returns whether a table or view of the source is followed.
+    pub fn follows_table(&self, name: &TableName) -> bool {
+        self.follows(&name.database) && self.selects(name)
     }
 
     /// Returns whether only some databases are followed.
@@ -76,6 +123,11 @@ impl Scope {
         TableName { database: self.fold(&name.database), table: self.fold(&name.table) }
     }
 
+    /// Like [`Scope::key`], for a name in the job's definition.
+    pub fn key_of(&self, name: &SourceTable) -> TableName {
+        TableName { database: self.fold(&name.database), table: self.fold(&name.table) }
+    }
+
     /// Lists the followed databases of the source. Fails if all are followed, and one would be taken for a
     /// system database.
     pub async fn source_databases(&self, source: &mut Conn) -> Result<Vec<String>> {
@@ -101,6 +153,44 @@ impl Scope {
         let mut names: Vec<String> = copy.query("SHOW DATABASES").await?;
         names.retain(|name| self.covers(name));
         Ok(names)
+    }
+
+    /// Looks for misspelled names in the table filter, given the source's `tables`. Fails for an included one,
+    /// and returns warnings for the excluded ones, which may have yet to be created.
+    pub fn check_filter(&self, filter: &TableFilter, tables: &[TableName]) -> Result<Vec<String>> {
+        let existing: BTreeSet<TableName> = tables.iter().map(|name| self.key(name)).collect();
+        let is_missing = |name: &&SourceTable| !existing.contains(&self.key_of(name));
+        if let Some(name) = filter.included.iter().find(is_missing) {
+            return Err(Error::Import(format!("the followed databases have no table {name}")));
+        }
+        let warning =
+            |name| format!("warning: {name} is excluded, but the followed databases have no such table");
+        Ok(filter.excluded.iter().filter(is_missing).map(warning).collect())
+    }
+
+    /// Returns a warning for each foreign key between a followed table and one that the table filter leaves
+    /// out.
+    pub async fn divided_foreign_keys(&self, source: &mut Conn) -> Result<Vec<String>> {
+        if !self.filters_tables() {
+            return Ok(Vec::new());
+        }
+        let query = "SELECT DISTINCT table_schema, table_name, referenced_table_schema, referenced_table_name \
+                     FROM information_schema.key_column_usage WHERE referenced_table_name IS NOT NULL";
+        let keys: Vec<(String, String, String, String)> = source.query(query).await?;
+        let mut lines = Vec::new();
+        for (database, table, parent_database, parent) in keys {
+            let child = TableName { database, table };
+            let parent = TableName { database: parent_database, table: parent };
+            let effect = match (self.follows_table(&child), self.follows_table(&parent)) {
+                (true, false) => format!("inserts into {child} will fail"),
+                (false, true) => format!("changes of {parent} will leave orphans in {child}"),
+                _ => continue,
+            };
+            lines.push(format!(
+                "warning: {child} refers to {parent}, and only one of them is followed, so after a cutover {effect}"
+            ));
+        }
+        Ok(lines)
     }
 
     /// Returns a database that was asked for by name, but is not among `existing`.
@@ -131,6 +221,23 @@ mod tests {
             let scope = Scope::new(&settings, source, copy).unwrap();
             assert_eq!((scope.follows("shop"), scope.fold("T").as_str()), (follows, folded));
         }
+    }
+
+    #[test]
+    fn exclusion_outweighs_inclusion() {
+        let table = |name: &str| SourceTable { database: "d".to_owned(), table: name.to_owned() };
+        let mut settings = ReplicaSettings::default();
+        let followed = |settings: &ReplicaSettings, case| {
+            let scope = Scope::new(settings, case, case).unwrap();
+            ["a", "b", "B", "c"].map(|name| {
+                scope.follows_table(&TableName { database: "d".to_owned(), table: name.to_owned() })
+            })
+        };
+        settings.tables.excluded = vec![table("b")];
+        assert_eq!(followed(&settings, 0), [true, false, true, true]);
+        assert_eq!(followed(&settings, 1), [true, false, false, true]);
+        settings.tables.included = vec![table("a"), table("b")];
+        assert_eq!(followed(&settings, 0), [true, false, false, false]);
     }
 
     #[test]

@@ -199,7 +199,7 @@ async fn list_tables(scope: &Scope, conn: &mut Conn) -> Result<Vec<TableName>> {
     let rows: Vec<(String, String)> = conn.query(query).await?;
     let mut names: Vec<TableName> =
         rows.into_iter().map(|(database, table)| TableName { database, table }).collect();
-    names.retain(|name| scope.follows(&name.database));
+    names.retain(|name| scope.follows_table(name));
     names.sort_unstable();
     Ok(names)
 }

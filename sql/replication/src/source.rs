@@ -411,10 +411,15 @@ pub fn needs(privilege: &str, error: &mysql_async::Error) -> Error {
     converted
 }
 
+/// Returns whether an error says that an object has just been dropped or changed.
+pub fn is_changed_object(error: &mysql_async::Error) -> bool {
+    CHANGED_OBJECT_ERRORS.contains(&error_code(error))
+}
+
 /// Converts the error of reading an object. If that has just changed, another try may succeed.
 pub fn read_error(error: mysql_async::Error) -> Error {
     let converted = client_error(&error);
-    if CHANGED_OBJECT_ERRORS.contains(&error_code(&error)) {
+    if is_changed_object(&error) {
         return Error::Connection(format!("a definition has changed on the source: {converted}"));
     }
     converted

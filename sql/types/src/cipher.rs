@@ -1,10 +1,11 @@
 //! AES in the modes of `block_encryption_mode`, and key derivation. Source: NIST SP 800-38A.
 
 use aes::cipher::block_padding::Pkcs7;
+use aes::cipher::common::InnerInit;
 use aes::cipher::consts::U16;
 use aes::cipher::{
-    AsyncStreamCipher, BlockCipher, BlockDecrypt, BlockDecryptMut, BlockEncrypt, BlockEncryptMut,
-    BlockSizeUser, InnerIvInit, KeyInit, StreamCipher,
+    BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt, BlockModeEncrypt, BlockSizeUser, InnerIvInit,
+    KeyInit, StreamCipher,
 };
 use aes::{Aes128, Aes192, Aes256};
 use hkdf::Hkdf;
@@ -81,28 +82,31 @@ pub fn decrypt(mode: CipherMode, key: &[u8], iv: Block, text: &[u8]) -> Option<V
 }
 
 fn apply(mode: CipherMode, key: &[u8], iv: Block, text: &[u8], encrypts: bool) -> Option<Vec<u8>> {
+    const KEY_FITS: &str = "the key has the length of the mode";
     match mode.key_bytes {
-        16 => chain(Aes128::new(key.into()), mode, iv, text, encrypts),
-        24 => chain(Aes192::new(key.into()), mode, iv, text, encrypts),
-        _ => chain(Aes256::new(key.into()), mode, iv, text, encrypts),
+        16 => chain(Aes128::new_from_slice(key).expect(KEY_FITS), mode, iv, text, encrypts),
+        24 => chain(Aes192::new_from_slice(key).expect(KEY_FITS), mode, iv, text, encrypts),
+        _ => chain(Aes256::new_from_slice(key).expect(KEY_FITS), mode, iv, text, encrypts),
     }
 }
 
 fn chain<C>(aes: C, mode: CipherMode, iv: Block, text: &[u8], encrypts: bool) -> Option<Vec<u8>>
 where
-    C: BlockCipher + BlockEncrypt + BlockDecrypt + BlockSizeUser<BlockSize = U16>,
+    C: BlockCipherEncrypt + BlockCipherDecrypt + BlockSizeUser<BlockSize = U16>,
 {
     let iv = &aes::Block::from(iv);
     // The modes without padding work in place.
     let mut out = if mode.pads() { Vec::new() } else { text.to_vec() };
     match (mode.chaining, encrypts) {
-        (Chaining::Ecb, true) => out = aes.encrypt_padded_vec_mut::<Pkcs7>(text),
-        (Chaining::Ecb, false) => out = aes.decrypt_padded_vec_mut::<Pkcs7>(text).ok()?,
+        (Chaining::Ecb, true) => out = ecb::Encryptor::<C>::inner_init(aes).encrypt_padded_vec::<Pkcs7>(text),
+        (Chaining::Ecb, false) => {
+            out = ecb::Decryptor::<C>::inner_init(aes).decrypt_padded_vec::<Pkcs7>(text).ok()?
+        }
         (Chaining::Cbc, true) => {
-            out = cbc::Encryptor::<C>::inner_iv_init(aes, iv).encrypt_padded_vec_mut::<Pkcs7>(text)
+            out = cbc::Encryptor::<C>::inner_iv_init(aes, iv).encrypt_padded_vec::<Pkcs7>(text)
         }
         (Chaining::Cbc, false) => {
-            out = cbc::Decryptor::<C>::inner_iv_init(aes, iv).decrypt_padded_vec_mut::<Pkcs7>(text).ok()?
+            out = cbc::Decryptor::<C>::inner_iv_init(aes, iv).decrypt_padded_vec::<Pkcs7>(text).ok()?
         }
         (Chaining::Cfb8, true) => cfb8::Encryptor::<C>::inner_iv_init(aes, iv).encrypt(&mut out),
         (Chaining::Cfb8, false) => cfb8::Decryptor::<C>::inner_iv_init(aes, iv).decrypt(&mut out),

@@ -35,6 +35,16 @@ impl Datum {
         matches!(self, Datum::Null)
     }
 
+    /// Returns whether two values of a column are stored alike. Unlike `==`, this tells 0 from -0.
+    #[inline]
+    #[must_use]
+    pub fn is_identical(&self, other: &Datum) -> bool {
+        match (self, other) {
+            (Datum::Double(a), Datum::Double(b)) => a.to_bits() == b.to_bits(),
+            _ => self == other,
+        }
+    }
+
     /// Returns the bytes of a string.
     #[inline]
     #[must_use]

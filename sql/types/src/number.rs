@@ -118,8 +118,8 @@ fn format_digits(digits: &str, exponent: i32, negative: bool) -> String {
         out.push('-');
     }
     let count = digits.len() as i32;
-    // Like MySQL's `my_gcvt`, use scientific notation for very large and very small numbers.
-    if !(-15..15).contains(&exponent) {
+    // Like MySQL's `my_gcvt`, use scientific notation for very small numbers, and for very large integers.
+    if exponent < -15 || (exponent >= 15 && count <= exponent + 1) {
         out.push_str(&digits[..1]);
         if count > 1 {
             out.push('.');
@@ -148,7 +148,15 @@ pub fn format_f64(value: f64) -> String {
     if value == 0.0 {
         return if value.is_sign_negative() { "-0".into() } else { "0".into() };
     }
-    let (digits, exponent) = shortest_digits(&format!("{:e}", value.abs()));
+    let (mut digits, mut exponent) = shortest_digits(&format!("{:e}", value.abs()));
+    // A value with few binary places can lie halfway between two shortest texts. MySQL takes the even one, as
+    // formatting with a precision does.
+    if digits.len() >= 16 && value.fract() != 0.0 && (value * f64::from(1 << 26)).fract() == 0.0 {
+        let even = format!("{:.*e}", digits.len() - 1, value.abs());
+        if even.parse::<f64>().is_ok_and(|parsed| parsed.to_bits() == value.abs().to_bits()) {
+            (digits, exponent) = shortest_digits(&even);
+        }
+    }
     format_digits(&digits, exponent, value < 0.0)
 }
 

@@ -130,11 +130,11 @@ pub struct ScanDecoder {
     /// Position of each column in the previous row.
     hints: Vec<usize>,
     /// For each index key part, the builders that it fills.
-    part_builders: Vec<SmallVec<[usize; 2]>>,
+    part_builders: Vec<SmallVec<usize, 2>>,
     /// Number of leading key parts that must be parsed.
     parts_read: usize,
     /// Builders filled from the handle or the row key.
-    handles: SmallVec<[usize; 2]>,
+    handles: SmallVec<usize, 2>,
     rows: usize,
     capacity: usize,
     /// The builders' buffers were taken by `finish` and must be reallocated.
@@ -174,7 +174,7 @@ impl ScanDecoder {
         }
         let parts_read = part_builders
             .iter()
-            .rposition(|targets: &SmallVec<[usize; 2]>| !targets.is_empty())
+            .rposition(|targets: &SmallVec<usize, 2>| !targets.is_empty())
             .map_or(0, |at| at + 1);
         ScanDecoder {
             builders,

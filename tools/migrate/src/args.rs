@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use mysql_async::Opts;
-use rutile_schema::model::replica::ReplicaSettings;
+use rutile_schema::model::replica::{ReplicaSettings, SourceTable};
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::remote::{ServerArgs, read_secret};
 
@@ -19,6 +19,10 @@ pub enum MigrateCommand {
     Status(MigrateStatusArgs),
     /// Compare the data of the source and the cluster, and name the rows that differ.
     Verify(super::verify::VerifyArgs),
+    /// Compare the data, and replace the rows that differ with the source's.
+    Repair(super::verify::VerifyArgs),
+    /// Copy tables again, while the job follows the others.
+    Recopy(super::repair::RecopyArgs),
     /// Run the reads of a query log on both sides, and compare their answers and latency.
     Replay(super::replay::ReplayArgs),
     /// Stop the job. The copy stays read-only.
@@ -79,6 +83,32 @@ impl SourceArgs {
     }
 }
 
+/// Options that select tables.
+#[derive(Debug, Clone, Default, Args)]
+pub struct FilterArgs {
+    /// Follow only these tables and views.
+    #[arg(long, value_name = "DATABASE.TABLE", value_delimiter = ',', value_parser = parse_table)]
+    pub include: Vec<SourceTable>,
+    /// Leave out these tables and views.
+    #[arg(long, value_name = "DATABASE.TABLE", value_delimiter = ',', value_parser = parse_table)]
+    pub exclude: Vec<SourceTable>,
+}
+
+impl FilterArgs {
+    /// Puts the lists that are given into `settings`.
+    pub fn apply(&self, settings: &mut ReplicaSettings) {
+        let filter = &mut settings.tables;
+        for (given, tables) in [(&self.include, &mut filter.included), (&self.exclude, &mut filter.excluded)]
+        {
+            if !given.is_empty() {
+                tables.clone_from(given);
+                tables.sort_unstable();
+                tables.dedup();
+            }
+        }
+    }
+}
+
 /// Options of `rutile migrate start`. An existing job keeps the settings that are not given.
 #[derive(Debug, Clone, Args)]
 pub struct MigrateStartArgs {
@@ -98,6 +128,15 @@ pub struct MigrateStartArgs {
     /// Copy every table in key ranges of this many rows. By default only large tables are split.
     #[arg(long, value_name = "N")]
     pub range_rows: Option<u64>,
+    /// Copy at most this many rows per second, to protect the source. 0 lifts the limit.
+    #[arg(long, value_name = "ROWS")]
+    pub rate_limit: Option<u64>,
+    /// The tables to follow.
+    #[command(flatten)]
+    pub filter: FilterArgs,
+    /// Replace text that its column's character set cannot store here, instead of stopping.
+    #[arg(long)]
+    pub accept_changed_text: bool,
     /// Leave out the source's accounts.
     #[arg(long)]
     pub no_accounts: bool,
@@ -107,6 +146,25 @@ pub struct MigrateStartArgs {
     /// Return as soon as the job has reached the source.
     #[arg(long)]
     pub detach: bool,
+}
+
+/// Parses `database.table`. Either part may be in backticks. Without them, the database ends at the first dot.
+pub(crate) fn parse_table(text: &str) -> std::result::Result<SourceTable, String> {
+    let mut is_quoted = false;
+    let parts = text.split_once(|char: char| {
+        is_quoted ^= char == '`' && text.starts_with('`');
+        char == '.' && !is_quoted
+    });
+    let unquoted = |name: &str| match name.strip_prefix('`') {
+        Some(rest) => rest.strip_suffix('`').unwrap_or_default().replace("``", "`"),
+        None => name.to_owned(),
+    };
+    match parts.map(|(database, table)| (unquoted(database), unquoted(table))) {
+        Some((database, table)) if !database.is_empty() && !table.is_empty() => {
+            Ok(SourceTable { database, table })
+        }
+        _ => Err("write it as database.table".to_owned()),
+    }
 }
 
 /// Options of `rutile migrate status`.
@@ -144,6 +202,9 @@ pub struct CutoverArgs {
     /// Do not make the old side follow the new one. It cannot take over again.
     #[arg(long)]
     pub no_way_back: bool,
+    /// With --back, go on although accounts regain privileges that were revoked on the cluster.
+    #[arg(long, requires = "back")]
+    pub restore_privileges: bool,
     /// Do not ask. Without this and without a terminal, the command only shows its plan.
     #[arg(long, short)]
     pub yes: bool,
@@ -173,6 +234,22 @@ pub struct PromoteArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn table_names_may_be_quoted() {
+        for (text, database, table) in [
+            ("d.t.u", "d", "t.u"),
+            ("`d`.`t`", "d", "t"),
+            ("`a.``b`.t", "a.`b", "t"),
+            ("a`b.`t.u`", "a`b", "t.u"),
+        ] {
+            let name = parse_table(text).unwrap();
+            assert_eq!((name.database.as_str(), name.table.as_str()), (database, table));
+        }
+        for text in ["t", "`d.t`", "d.`t", "d.``", ".t"] {
+            assert!(parse_table(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn url_becomes_settings() {

@@ -16,7 +16,7 @@ use rutile_transfer::remote::ServerArgs;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use super::args::{MigrateCommand, MigrateStartArgs, MigrateStatusArgs, PromoteArgs, SourceArgs};
+use super::args::{FilterArgs, MigrateCommand, MigrateStartArgs, MigrateStatusArgs, PromoteArgs, SourceArgs};
 use super::check::Check;
 use super::control::{Counter, JobControl, no_job, not_running};
 use super::cutover;
@@ -45,6 +45,8 @@ pub fn run(command: &MigrateCommand, rehearse: Rehearsal) -> LocalBoxFuture<'_, 
             MigrateCommand::Start(args) => start(args).await,
             MigrateCommand::Status(args) => status(args).await,
             MigrateCommand::Verify(args) => super::verify::run(args).await,
+            MigrateCommand::Repair(args) => super::repair::repair(args).await,
+            MigrateCommand::Recopy(args) => super::repair::recopy(args).await,
             MigrateCommand::Replay(args) => super::replay::run(args).await,
             MigrateCommand::Cutover(args) => cutover::run(args).await,
             MigrateCommand::Promote(args) => promote(args).await,
@@ -59,7 +61,13 @@ pub fn run(command: &MigrateCommand, rehearse: Rehearsal) -> LocalBoxFuture<'_, 
                 control.stop().await?;
                 let status = control.job().await?;
                 control.reset().await?;
-                let state = if status.is_copied { "writable" } else { "incomplete, and should be dropped" };
+                let state = if status.is_copied {
+                    "writable"
+                } else if status.is_recopying {
+                    "writable, but the tables that were being copied again are incomplete"
+                } else {
+                    "incomplete, and should be dropped"
+                };
                 say(&format!("the job is discarded; its databases are {state}"));
                 Ok(())
             }
@@ -76,6 +84,9 @@ pub fn follow<'a>(url: &'a str, to: &'a ServerArgs, jobs: usize) -> LocalBoxFutu
             position: None,
             jobs: Some(jobs as u64),
             range_rows: None,
+            rate_limit: None,
+            filter: FilterArgs::default(),
+            accept_changed_text: false,
             no_accounts: false,
             ignore_lower_case_table_names: false,
             detach: false,
@@ -98,7 +109,14 @@ fn describe(status: &ReplicaStatus) -> String {
         format!("source:    {}@{}", settings.user, addresses.join(",")),
         format!("databases: {databases}"),
     ];
-    if let Some(position) = status.position.as_ref().filter(|_| status.is_copied) {
+    for (label, tables) in [("included", &settings.tables.included), ("excluded", &settings.tables.excluded)]
+    {
+        let names: Vec<String> = tables.iter().map(ToString::to_string).collect();
+        if !names.is_empty() {
+            lines.push(format!("{label}:  {}", names.join(", ")));
+        }
+    }
+    if let Some(position) = status.position.as_ref().filter(|_| status.is_copied || status.is_recopying) {
         let transactions = status.report.applied_transactions;
         let rows = status.report.applied_rows;
         lines.push(format!("position:  {position}"));
@@ -135,17 +153,20 @@ async fn start(args: &MigrateStartArgs) -> Result<()> {
     let password = args.from.apply(&mut settings)?;
     settings.copy_threads = args.jobs.unwrap_or(settings.copy_threads);
     settings.copy_range_rows = args.range_rows.unwrap_or(settings.copy_range_rows);
+    settings.copy_rows_per_s = args.rate_limit.or(settings.copy_rows_per_s);
+    settings.accept_changed_text |= args.accept_changed_text;
+    args.filter.apply(&mut settings);
     settings.copies_accounts &= !args.no_accounts;
     settings.ignores_name_case |= args.ignore_lower_case_table_names;
     let mut position =
         args.position.clone().map(BinlogPosition::try_from).transpose().map_err(Error::Config)?;
     if let Some(status) = existing.as_ref().filter(|status| status.state != ReplicaState::New) {
-        if settings.databases != status.settings.databases {
+        if settings.databases != status.settings.databases || settings.tables != status.settings.tables {
             return Err(Error::Import(
-                "the cluster's job follows other databases; discard it first".to_owned(),
+                "the cluster's job follows other databases or tables; discard it first".to_owned(),
             ));
         }
-        if position.is_some() && !status.is_copied {
+        if position.is_some() && !status.is_copied && !status.is_recopying {
             return Err(Error::Import("the copy is not complete, so it cannot take a position".to_owned()));
         }
         position = position.filter(|position| moves(status, &settings, position));
@@ -155,7 +176,14 @@ async fn start(args: &MigrateStartArgs) -> Result<()> {
     });
     if !is_unchanged {
         control.stop().await?;
-        control.configure(&settings, password.as_deref(), position.as_ref()).await?;
+        if let Err(refusal) = control.configure(&settings, password.as_deref(), position.as_ref()).await {
+            match &existing {
+                None => control.reset().await?,
+                Some(status) if status.is_running() => control.start().await?,
+                Some(_) => {}
+            }
+            return Err(refusal);
+        }
     }
     let mut outcome = control.start().await;
     if outcome.is_ok() {
@@ -182,7 +210,7 @@ fn moves(status: &ReplicaStatus, settings: &ReplicaSettings, position: &BinlogPo
 
 /// Shows the job's progress and notes until it has caught up, or with `detaches`, until it has reached the
 /// source.
-async fn watch(control: &JobControl, detaches: bool) -> Result<()> {
+pub(crate) async fn watch(control: &JobControl, detaches: bool) -> Result<()> {
     let output = ImportProgress::default();
     let start = Instant::now();
     let mut answered_at = start;
@@ -205,7 +233,7 @@ async fn watch(control: &JobControl, detaches: bool) -> Result<()> {
             return Err(not_running(&status));
         }
         has_connected |= status.report.source.is_some();
-        if status.report.lag_s == Some(0) || (detaches && has_connected) {
+        if (status.is_copied && status.report.lag_s == Some(0)) || (detaches && has_connected) {
             output.print_line("the job goes on in the cluster; see `rutile migrate status`");
             say(&describe(&status));
             return Ok(());
@@ -231,6 +259,8 @@ async fn watch(control: &JobControl, detaches: bool) -> Result<()> {
 
 async fn promote(args: &PromoteArgs) -> Result<()> {
     let control = JobControl::new(&args.to)?;
+    let _lock = control.lock_commands().await?;
+    control.wait_for_recopy().await?;
     let status = control.job().await?;
     if !status.is_copied {
         return Err(Error::Import(format!("the copy is not complete: {}", status.summary())));

@@ -10,12 +10,21 @@ use mysql_async::prelude::Queryable;
 use rutile_parser::ast::quote_name as quoted;
 use rutile_replication::scope::is_one_of;
 use rutile_replication::source::SESSION_SETUP;
-use rutile_schema::model::replica::{BinlogPosition, ReplicaSettings, ReplicaStatus};
+use rutile_schema::model::replica::{BinlogPosition, ReplicaSettings, ReplicaStatus, SourceTable};
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::{TRIGGERS_OFF, TableName};
+use rutile_transfer::output::say;
 use rutile_transfer::remote::{RemoteServer, ServerArgs, literal};
 
 const POSITION_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const RECOPY_INTERVAL: Duration = Duration::from_millis(200);
+/// Time without its source after which a job is no longer expected to finish a recopy.
+const UNREACHED_MAX: Duration = Duration::from_secs(30);
+/// The named lock of the commands that exclude each other. A repair also holds the second one.
+const COMMAND_LOCK: &str = "rutile_cutover";
+const REPAIR_LOCK: &str = "rutile_repair";
+/// The lock of a dead SQL server may last this long.
+const LOCK_TIMEOUT_S: u64 = 30;
 
 /// A client of the cluster that runs the job.
 #[derive(Clone)]
@@ -91,6 +100,65 @@ impl JobControl {
         self.run("RESET REPLICA ALL").await
     }
 
+    /// Makes the job copy tables again, and starts it if it is not running.
+    pub async fn recopy(&self, tables: &[SourceTable]) -> Result<()> {
+        self.run(&format!("ADMIN RECOPY REPLICA TABLE {}", table_list(tables))).await?;
+        self.start().await
+    }
+
+    /// Waits until no table is being copied again. Fails if the job cannot get there.
+    pub async fn wait_for_recopy(&self) -> Result<()> {
+        let mut reached_at = Instant::now();
+        let mut has_told = false;
+        while let Some(status) = self.status().await?.filter(|status| status.is_recopying) {
+            if status.report.source.is_some() {
+                reached_at = Instant::now();
+            }
+            if !status.is_running() || reached_at.elapsed() > UNREACHED_MAX {
+                return Err(Error::Import(format!(
+                    "the tables that are being copied again are incomplete, and the job does not go on: {}. Run \
+                     `rutile migrate start`, or `rutile migrate discard` if the source is gone for good",
+                    status.error().unwrap_or(status.phase())
+                )));
+            }
+            if !std::mem::replace(&mut has_told, true) {
+                say("waiting for the tables that are being copied again");
+            }
+            tokio::time::sleep(RECOPY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Takes the lock that admits one cutover, promotion or repair, and returns the connection that holds it.
+    /// It waits for a repair, and fails during the others.
+    pub async fn lock_commands(&self) -> Result<Conn> {
+        let mut conn = self.connect().await?;
+        let mut has_told = false;
+        loop {
+            let user: Option<Option<u64>> =
+                conn.query_first(format!("SELECT IS_USED_LOCK('{REPAIR_LOCK}')")).await?;
+            let is_repairing = user.flatten().is_some();
+            if is_repairing && !std::mem::replace(&mut has_told, true) {
+                say("waiting for a repair");
+            }
+            let is_locked: Option<Option<bool>> =
+                conn.query_first(format!("SELECT GET_LOCK('{COMMAND_LOCK}', {LOCK_TIMEOUT_S})")).await?;
+            if is_locked == Some(Some(true)) {
+                return Ok(conn);
+            }
+            if !is_repairing {
+                return Err(Error::Import("another cutover command is running on this cluster".to_owned()));
+            }
+        }
+    }
+
+    /// Like [`JobControl::lock_commands`], but other commands wait for this one.
+    pub async fn lock_for_repair(&self) -> Result<Conn> {
+        let mut conn = self.lock_commands().await?;
+        conn.query_drop(format!("DO GET_LOCK('{REPAIR_LOCK}', {LOCK_TIMEOUT_S})")).await?;
+        Ok(conn)
+    }
+
     /// Waits until the copy contains `position`. Fails if the job is not running, or `timeout` passes.
     pub async fn wait_for(&self, position: &BinlogPosition, timeout: Duration) -> Result<ReplicaStatus> {
         let mut conn = self.connect().await?;
@@ -118,7 +186,13 @@ pub fn configuration(
     position: Option<&BinlogPosition>,
 ) -> [String; 2] {
     let databases: Vec<String> = settings.databases.iter().map(|name| quoted(name)).collect();
-    let filter = format!("CHANGE REPLICATION FILTER REPLICATE_DO_DB = ({})", databases.join(", "));
+    let mut filter = format!("CHANGE REPLICATION FILTER REPLICATE_DO_DB = ({})", databases.join(", "));
+    // What release 0.5 lacks is sent only if it is used.
+    if !settings.tables.is_empty() {
+        let included = table_list(&settings.tables.included);
+        let excluded = table_list(&settings.tables.excluded);
+        filter += &format!(", REPLICATE_DO_TABLE = ({included}), REPLICATE_IGNORE_TABLE = ({excluded})");
+    }
     let mut options = vec![
         format!("SOURCE_HOST = {}", literal(&settings.hosts)),
         format!("SOURCE_PORT = {}", settings.port),
@@ -131,9 +205,17 @@ pub fn configuration(
         format!("COPY_ACCOUNTS = {}", u8::from(settings.copies_accounts)),
         format!("IGNORE_LOWER_CASE_TABLE_NAMES = {}", u8::from(settings.ignores_name_case)),
     ];
+    options.extend(settings.copy_rows_per_s.map(|rows| format!("COPY_ROWS_PER_SECOND = {rows}")));
+    options.extend(settings.accept_changed_text.then(|| "ACCEPT_CHANGED_TEXT = 1".to_owned()));
     options.extend(position.map(|position| format!("SOURCE_GTID_SET = {}", literal(&position.to_string()))));
     options.extend(password.map(|password| format!("SOURCE_PASSWORD = {}", literal(password))));
     [filter, format!("CHANGE REPLICATION SOURCE TO {}", options.join(", "))]
+}
+
+/// Returns the quoted names of tables, with commas.
+fn table_list(tables: &[SourceTable]) -> String {
+    let names = tables.iter().map(|name| format!("{}.{}", quoted(&name.database), quoted(&name.table)));
+    names.collect::<Vec<_>>().join(", ")
 }
 
 /// Reads the status of the job, if there is one. Inside a transaction, its position is that of the snapshot.

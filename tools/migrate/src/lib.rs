@@ -14,8 +14,10 @@ pub mod check;
 mod commands;
 pub mod control;
 mod cutover;
+mod definers;
 pub mod log;
 pub mod paired;
+pub mod repair;
 pub mod replay;
 pub mod verify;
 

@@ -53,6 +53,8 @@ impl Migration {
     /// cluster never reveals it.
     pub async fn open(to: &ServerArgs, from: &SourceArgs) -> Result<Migration> {
         let control = JobControl::new(to)?;
+        // The job can begin a recopy by itself.
+        control.wait_for_recopy().await?;
         let status = control.job().await?;
         if !status.is_copied {
             return Err(Error::Import(format!("the copy is not complete: {}", status.summary())));
@@ -97,6 +99,29 @@ impl Migration {
             }
         }
         Err(Error::Connection("cannot take snapshots of both sides at the same position".to_owned()))
+    }
+
+    /// Takes a snapshot of the source, and stops the job at its position. Returns the snapshot's connection.
+    /// The job may be stopped after a failure too.
+    pub async fn stop_at_snapshot(&self) -> Result<Conn> {
+        let mut holder = self.control.connect().await?;
+        holder.query_drop(TAKE_TURN).await?;
+        for _ in 0..TRIES_MAX {
+            let mut copy = [self.control.connect().await?];
+            let taken = self.take_while_held(&mut holder, &mut copy).await?;
+            self.control.stop().await?;
+            holder.query_drop("ADMIN RELEASE REPLICA").await?;
+            let status = self.control.job().await?;
+            if let Some(Snapshot { mut conns, position }) = taken
+                && status.is_copied
+                && status.position.is_some_and(|applied| applied.is_at(&position))
+                && let Some(conn) = conns.pop()
+            {
+                return Ok(conn);
+            }
+            self.control.start().await?;
+        }
+        Err(Error::Connection("cannot stop the job at the position of a snapshot".to_owned()))
     }
 
     /// Begins the copy's transactions. Returns the source's snapshot if they match it.

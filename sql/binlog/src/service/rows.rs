@@ -87,7 +87,7 @@ impl TransactionRows {
         let after = decode(new)?;
         let [deletes, updates, inserts] = &mut self.spools;
         if let (Some(before), Some(after)) = (&before, &after) {
-            if map.columns().iter().all(|&offset| before[offset] == after[offset]) {
+            if map.columns().iter().all(|&offset| before[offset].is_identical(&after[offset])) {
                 return Ok(());
             }
             let mut released = Vec::new();

@@ -8,6 +8,7 @@ use rutile_error::Result;
 use rutile_proto::codec;
 use rutile_schema::model::{CatalogChange, DatabaseId};
 
+use super::binlog::ENABLED_KEY;
 use super::definitions::{decode_table, program_database};
 use super::{
     ACCOUNT_PREFIX, BINDINGS_KEY, DATABASE_PREFIX, PROGRAM_PREFIX, RESOURCE_GROUPS_KEY, SPATIAL_SYSTEMS_KEY,
@@ -15,11 +16,12 @@ use super::{
 };
 
 /// Key prefixes of the records included in a backup. Databases come before programs and tables.
-pub const BACKUP_PREFIXES: [&[u8]; 8] = [
+pub const BACKUP_PREFIXES: [&[u8]; 9] = [
     RESOURCE_GROUPS_KEY,
     BINDINGS_KEY,
     DATABASE_PREFIX,
     VARIABLES_KEY,
+    ENABLED_KEY,
     SPATIAL_SYSTEMS_KEY,
     PROGRAM_PREFIX,
     TABLE_PREFIX,
@@ -43,6 +45,7 @@ pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChan
         None if key == BINDINGS_KEY => CatalogChange::PutBindings(decode(key, value)?),
         None if key == RESOURCE_GROUPS_KEY => CatalogChange::PutResourceGroups(decode(key, value)?),
         None if key == VARIABLES_KEY => CatalogChange::PutVariables(decode(key, value)?),
+        None if key == ENABLED_KEY => CatalogChange::SetBinlog(true),
         None if key == SPATIAL_SYSTEMS_KEY => CatalogChange::PutSpatialSystems(decode(key, value)?),
         None => return Ok(None),
     }))

@@ -66,13 +66,10 @@ pub fn decode_record(key: &[u8], value: Option<&[u8]>) -> Result<Option<Followed
     Ok(Some(FollowedRecord::Change(change)))
 }
 
-/// Returns whether changes to the rows of a table are logged. A table that is still being created is not: its
+/// Returns whether changes to the rows of a table are logged. A table that is still being filled is not: its
 /// rows follow its definition as `LoggedStatement::contents`.
 pub fn is_logged(database: &DatabaseInfo, table: &TableInfo) -> bool {
-    database.id.0 > 0
-        && table.kind == TableKind::Base
-        && !table.id.is_temporary()
-        && !table.change.is_some_and(|change| change.creates)
+    database.id.0 > 0 && table.kind == TableKind::Base && !table.id.is_temporary() && !table.is_being_filled()
 }
 
 /// Leaves the writes of a transaction out of the log. It must be called just before the commit.

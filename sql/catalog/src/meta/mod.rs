@@ -24,6 +24,7 @@
 //! m/f                       StoredVariables as JSON: the values of SET GLOBAL and SET PERSIST, and the replication job
 //! m/P kind                  the progress and status of that job as JSON; see `replica`
 //! m/w                       the RSA private key for password exchange, PEM in a JSON string
+//! m/W                       the key that signs the sessions held by proxies, as a JSON array of bytes
 //! m/c version               SchemaDiff as JSON, for recent schema versions
 //! m/j job_id                DdlJob as JSON: a running or finished DDL job
 //! m/K job_id                the same ID, decimal, while the job is an unfinished clone
@@ -91,6 +92,8 @@ const SPATIAL_SYSTEMS_KEY: &[u8] = b"m/q";
 const VARIABLES_KEY: &[u8] = b"m/f";
 /// Key of the RSA private key for password exchange.
 pub const RSA_KEY: &[u8] = b"m/w";
+/// The secret with which servers sign the sessions that proxies hold.
+pub const PROXY_KEY: &[u8] = b"m/W";
 const DATABASE_PREFIX: &[u8] = b"m/d";
 const TABLE_PREFIX: &[u8] = b"m/t";
 const PROGRAM_PREFIX: &[u8] = b"m/r";

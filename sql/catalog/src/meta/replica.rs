@@ -16,7 +16,7 @@ use rutile_cluster::records::{UPDATE_RETRIES_MAX, decode, encode, update};
 use rutile_error::{Error, Result};
 use rutile_schema::model::job::{JobId, JobState};
 use rutile_schema::model::replica::{BinlogPosition, Checkpoint, ReplicaJob, StatementId};
-use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema};
+use rutile_schema::model::{CatalogChange, DatabaseId, InfoSchema, TableKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,9 @@ pub struct Progress {
     origin: u64,
     pub position: Option<BinlogPosition>,
     pub is_copied: bool,
+    /// See [`Checkpoint::recopied`]. It does not belong to an origin.
+    #[serde(default)]
+    pub recopied: u64,
     /// The last schema change that has been committed beyond `position`.
     pub statement: Option<StatementId>,
     /// The schema job of `statement`, while it may still be rolled back.
@@ -68,7 +71,8 @@ impl Progress {
         }
         let position = job.settings.start.clone();
         let is_copied = job.settings.start.is_some();
-        Progress { epoch: self.epoch, origin: job.origin, position, is_copied, ..Progress::default() }
+        let Progress { epoch, recopied, .. } = self;
+        Progress { epoch, origin: job.origin, position, is_copied, recopied, ..Progress::default() }
     }
 
     fn advance(&mut self, position: Option<BinlogPosition>) {
@@ -103,6 +107,13 @@ impl Record {
         let Some(value) = snapshot.get(self.key()).await? else { return Ok(None) };
         let (owner, value): (u64, T) = decode(self.key(), &value)?;
         Ok((owner == job.id).then_some(value))
+    }
+
+    /// Reads the record, even if an earlier job has left it.
+    pub async fn read_of_any_job<T: DeserializeOwned>(self, snapshot: &Snapshot) -> Result<Option<T>> {
+        let Some(value) = snapshot.get(self.key()).await? else { return Ok(None) };
+        let (_, value): (u64, T) = decode(self.key(), &value)?;
+        Ok(Some(value))
     }
 
     /// Replaces the record without a fence, or deletes it for `None`.
@@ -244,6 +255,20 @@ impl ReplicaFence {
         rewritten.await.map(drop)
     }
 
+    /// Commits the writes of `write` in a transaction that depends on the epoch. `write` may run several
+    /// times.
+    pub async fn write(
+        &self,
+        client: &Client,
+        write: impl Fn(&Transaction) -> Result<()> + Send + Sync,
+    ) -> Result<()> {
+        let written = transact(client, |txn, progress| {
+            self.check(progress)?;
+            write(txn)
+        });
+        written.await.map(drop)
+    }
+
     /// Stores a position.
     pub async fn advance(&self, client: &Client, position: BinlogPosition) -> Result<()> {
         let advanced = transact(client, |_, progress| {
@@ -262,6 +287,7 @@ impl ReplicaFence {
                 progress.advance(checkpoint.position.clone());
             }
             progress.is_copied = checkpoint.is_copied;
+            progress.recopied = checkpoint.recopied;
             Ok(txn.put(Record::State.key().to_vec(), state.clone())?)
         });
         saved.await.map(drop)
@@ -346,6 +372,15 @@ impl ReplicaAccess {
         };
         changes.iter().try_for_each(|change| match change {
             CatalogChange::PutDatabase(info) => self.check(schema, &info.name),
+            // Such a table can be left behind by a job. It can only be dropped or truncated.
+            CatalogChange::PutTable(_, table) if table.is_unpublished => {
+                // The change may give it another name or ID.
+                let mut unpublished = schema.tables_with(TableKey::Unpublished);
+                let (database, old) = unpublished
+                    .find(|(_, old)| old.id == table.id || old.name == table.name)
+                    .ok_or(Error::SchemaChanged)?;
+                Err(Error::TableUnpublished { db: database.name.clone(), table: old.name.clone() })
+            }
             CatalogChange::DropDatabase(id)
             | CatalogChange::PutTable(id, _)
             | CatalogChange::DropTable(id, _)

@@ -36,7 +36,7 @@ pub(super) async fn session_gate() -> Result<Option<Arc<dyn CommitGate>>> {
 }
 
 /// Returns what the current task may do to replicated databases, if it serves a session.
-pub(super) fn session_replica_access() -> Option<ReplicaAccess> {
+pub fn session_replica_access() -> Option<ReplicaAccess> {
     SESSION.try_with(|session| session.as_ref().map(|(_, locks)| locks.replica_access())).ok().flatten()
 }
 

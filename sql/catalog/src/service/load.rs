@@ -133,12 +133,16 @@ impl Catalog {
         schema.check_table_forms()?;
         if schema.version() == current.version()
             && current.tables_with(TableKey::Changing).all(|(_, table)| table.access() == TableAccess::All)
+            && current.tables_with(TableKey::Unpublished).next().is_none()
         {
             return Ok(current);
         }
         let mut changes = Vec::new();
         for (database, table) in schema.tables_with(TableKey::Changing) {
             changes.push(table.undo_change(database.id));
+        }
+        for (database, table) in schema.tables_with(TableKey::Unpublished) {
+            changes.push(CatalogChange::DropTable(database.id, table.id));
         }
         let schema = schema.with_changes(private_version(), &changes).with_reservation(reservation);
         let schema = schema.with_variables(Arc::clone(current.variables()));

@@ -14,7 +14,7 @@ pub(crate) mod job_counters;
 mod lease_thread;
 pub mod leased_locks;
 mod load;
-mod older_users;
+pub mod older_users;
 mod retained;
 pub mod system_zone;
 pub mod upgrade;

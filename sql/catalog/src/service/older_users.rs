@@ -31,24 +31,37 @@ pub(super) struct WaitingChange {
     table: TableId,
 }
 
-/// The schema changes that are waiting. An entry ends when its wait drops it.
+/// Lists a connection's schema change as waiting, from the time that [`Catalog::wait_for`] first has to wait
+/// until this is dropped. It can span several waits.
+pub struct WaitListing {
+    connection: u64,
+    change: Option<Arc<WaitingChange>>,
+}
+
+impl WaitListing {
+    #[must_use]
+    pub fn new(connection: u64) -> WaitListing {
+        WaitListing { connection, change: None }
+    }
+}
+
+/// The schema changes that are waiting. An entry ends when its [`WaitListing`] drops it.
 pub(super) type WaitingChanges = Mutex<Vec<Weak<WaitingChange>>>;
 
 impl Catalog {
-    /// Lists a connection's schema change as waiting for the first table whose `users` it `awaits`, until
-    /// `listed` is dropped or replaced.
+    /// Lists a schema change as waiting for the first table whose `users` it `awaits`.
     fn list_as_waiting(
         &self,
-        listed: &mut Option<Arc<WaitingChange>>,
-        connection: Option<u64>,
+        listing: Option<&mut WaitListing>,
         users: OlderUsers<'_>,
         awaits: impl Fn(OlderUsers<'_>) -> bool,
     ) {
         let is_awaited = |table: &&TableId| awaits(OlderUsers { tables: slice::from_ref(*table), ..users });
         let table = users.tables.iter().find(is_awaited).or(users.tables.first());
-        let (Some(connection), Some(&table)) = (connection, table) else { return };
-        if listed.as_ref().is_none_or(|change| change.table != table) {
-            let change = listed.insert(Arc::new(WaitingChange { connection, table }));
+        let (Some(listing), Some(&table)) = (listing, table) else { return };
+        if listing.change.as_ref().is_none_or(|change| change.table != table) {
+            let change =
+                listing.change.insert(Arc::new(WaitingChange { connection: listing.connection, table }));
             let mut changes = self.waiting_changes.lock();
             changes.retain(|change| change.strong_count() > 0);
             changes.push(Arc::downgrade(change));
@@ -71,7 +84,7 @@ impl Catalog {
     }
 
     /// Waits until no server has one of `users`. Reports the blocker in `stage`, and the wait as a pending
-    /// metadata lock of `connection`.
+    /// metadata lock in `listing`.
     ///
     /// # Errors
     ///
@@ -81,11 +94,11 @@ impl Catalog {
         users: OlderUsers<'_>,
         timeout: Duration,
         stage: &ExecutionStage,
-        connection: Option<u64>,
+        listing: Option<&mut WaitListing>,
     ) -> Result<()> {
         // The last change may not have been announced to the other servers yet.
         self.metadata_locks.outdated().notify_one();
-        self.poll_users(users, timeout, stage, connection).await
+        self.poll_users(users, timeout, stage, listing).await
     }
 
     fn poll_users<'a>(
@@ -93,16 +106,13 @@ impl Catalog {
         users: OlderUsers<'a>,
         timeout: Duration,
         stage: &'a ExecutionStage,
-        connection: Option<u64>,
+        mut listing: Option<&'a mut WaitListing>,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let waiting = async {
                 let mut reporter = WaitReporter::new(stage);
-                let mut listed = None;
                 while self.schema_users.has(users) {
-                    self.list_as_waiting(&mut listed, connection, users, |users| {
-                        self.schema_users.has(users)
-                    });
+                    self.list_as_waiting(listing.as_deref_mut(), users, |users| self.schema_users.has(users));
                     reporter.show(|| match self.schema_users.blocking_connections(users).as_slice() {
                         [] => "waiting for a statement that is being planned".to_owned(),
                         [connection] => format!("waiting for the transaction of connection {connection}"),
@@ -130,9 +140,7 @@ impl Catalog {
                         }
                         None => return Ok(()),
                     };
-                    self.list_as_waiting(&mut listed, connection, users, |users| {
-                        find_holder(users).is_some()
-                    });
+                    self.list_as_waiting(listing.as_deref_mut(), users, |users| find_holder(users).is_some());
                     reporter.show(|| format!("waiting for {holder}"));
                     tokio::time::sleep(Duration::from_millis(WAIT_REMOTE_MS)).await;
                 }

@@ -57,7 +57,7 @@ fn recycle_table(
         return Ok(Vec::new());
     }
     let entry = BinEntry::of_table(&database.name, table, operation, schema.version() + 1, meta.ts().0);
-    if table.change.is_some_and(|change| change.creates) {
+    if table.is_being_filled() {
         return Ok(entry.data.iter().map(|id| DroppedTable::garbage(*id, None)).collect());
     }
     meta.put_bin_entry(&entry, &[BinObject::Table(Arc::clone(table))])?;

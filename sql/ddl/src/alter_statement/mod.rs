@@ -4,6 +4,7 @@
 //! definition, independently of the actions: in one step for metadata-only changes, in several online steps,
 //! or by a table rebuild.
 
+mod layout;
 mod partitions;
 
 use std::collections::BTreeSet;

@@ -15,13 +15,12 @@ use rutile_planner::binder::bind_router;
 use rutile_schema::model::lock::{LockMode, LockRequest};
 use rutile_schema::model::partition::{PartitionInfo, Partitioning};
 use rutile_schema::model::{CatalogChange, ColumnInfo, InfoSchema, TableId, TableInfo, TableKind};
-use rutile_schema::table::index::restored_parts;
 use rutile_schema::table::row;
 use rutile_statistics::store::TableCounts;
 use rutile_statistics::worker::carry_over;
 use rutile_types::row::{Cell, RowView};
 
-use super::base_table;
+use super::{base_table, layout};
 use crate::alter::auto_increment;
 use crate::alter::partitions::{
     add, cannot_remove_all, is_range_or_list, not_partitioned, partition_list_error, resolve_names,
@@ -198,12 +197,21 @@ async fn exchange(
     let table = &tables[0].1;
     let other = &tables[1].1;
     prepare_rows(table, partition, other, ctx, client).await?;
+    let row_counts = [table, other].map(|table| ctx.statistics.counts(table.id).unwrap_or_default().rows);
+    let other = &if layout::is_same(table, other) {
+        Arc::clone(other)
+    } else {
+        layout::adopt((tables[1].0, other), table, lock.owner(), ctx, catalog).await?
+    };
     let used = UsedValues::of(&[table, other], catalog).await?;
     let mut new_ids = [TableId(0); 2];
     let change = catalog.change(|schema, allocator| {
         let [(database, old_table), (other_database, old_other)] = &find(schema)?[..] else {
             return Err(Error::SchemaChanged);
         };
+        if !layout::is_same(old_table, old_other) {
+            return Err(Error::SchemaChanged);
+        }
         let mut table = TableInfo::clone(old_table);
         let mut other = TableInfo::clone(old_other);
         let mut changes = Vec::new();
@@ -235,9 +243,8 @@ async fn exchange(
     });
     let schema = change.await?;
     drop(lock);
-    for (old, new_id) in [table, other].into_iter().zip(new_ids) {
+    for ((old, new_id), rows) in [table, other].into_iter().zip(new_ids).zip(row_counts) {
         // Any number of the rows may have been exchanged, so the table is due for an analysis.
-        let rows = ctx.statistics.counts(old.id).unwrap_or_default().rows;
         let counts = TableCounts { rows, modified: rows.unsigned_abs() };
         if let Some((_, new)) = schema.table_by_id(new_id) {
             carry_over(catalog, &ctx.statistics, old, new, counts).await;
@@ -302,19 +309,7 @@ fn check_exchangeable(
     if let Some(option) = differing_option(table, partitioning, positions.start, other) {
         return Err(Error::PartitionExchangeDifferentOption { option });
     }
-    // Rows and index entries are encoded with these IDs and this restore data, so they must match too.
-    let ids = |table: &TableInfo| {
-        let columns: Vec<_> = table.columns.iter().map(|column| column.id).collect();
-        let indexes = table.indexes.iter().map(|index| (index.id, restored_parts(table, index).count()));
-        (columns, indexes.collect::<Vec<_>>())
-    };
-    if ids(table) == ids(other) {
-        Ok(())
-    } else {
-        Err(Error::not_supported(
-            "EXCHANGE PARTITION with a table whose columns or indexes came in another order; CREATE TABLE … LIKE makes one",
-        ))
-    }
+    Ok(())
 }
 
 /// Returns an option in which the physical partition at `position` and `other` differ. The options do not

@@ -1,15 +1,17 @@
 //! Transactional index backfill. Small optimistic transactions write the entries and lock the row keys, so a
-//! concurrent row change makes the batch conflict and retry.
+//! concurrent row change makes the batch conflict and retry. Each conflict shrinks the batch. A single row
+//! is locked pessimistically, so that its writers cannot starve the backfill.
 //!
 //! Until a row has its entry in a unique index, a writer may give the same value to another row, and a later
 //! change to either row deletes the other row's entry. Unique indexes are therefore compared with the rows
 //! afterwards and repaired until they are complete at one timestamp. From then on, writers see every existing
 //! value.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{KvPair, ScanOptions, TxnMode, TxnOptions};
+use rutile_client::{KvPair, LockOptions, LockWait, ScanOptions, Transaction, TxnMode, TxnOptions};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_proto::key::KeyRange;
@@ -20,9 +22,13 @@ use rutile_types::Datum;
 
 use crate::job_context::progress::ProgressTracker;
 
-/// Rows per transaction.
-const BATCH_ROWS: usize = 256;
-/// Maximum number of retries of a batch after write conflicts.
+/// Maximum number of rows per transaction.
+const BATCH_ROWS_MAX: usize = 256;
+/// The factor by which a conflict shrinks the batch. Each success doubles it.
+const SHRINK_FACTOR: usize = 4;
+/// Time for which a row's lock is awaited before the job checks whether it has been cancelled.
+const LOCK_WAIT_MS: u64 = 1000;
+/// Maximum number of retries of a batch after conflicts, and of repairs of a unique index.
 const ATTEMPTS_MAX: usize = 100;
 
 /// Backfills the ranges that `progress` does not record as finished.
@@ -97,34 +103,54 @@ impl<'a> TxnBackfill<'a> {
     /// Backfills a row range. Calls `done` with the row count and key range of each batch.
     async fn fill_range(&self, mut range: KeyRange, done: impl Fn(u64, KeyRange)) -> Result<()> {
         let mut attempts = 0;
+        let mut batch_rows = BATCH_ROWS_MAX;
         while !range.is_empty() {
             self.ctx.check_cancelled()?;
-            match self.fill_batch(&range).await {
+            match self.fill_batch(&range, batch_rows).await {
                 Ok((rows, next)) => {
                     done(rows, KeyRange::new(range.start, next.clone()));
                     range.start = next;
                     attempts = 0;
+                    batch_rows = (2 * batch_rows).min(BATCH_ROWS_MAX);
                 }
-                Err(Error::WriteConflict { .. }) if attempts < ATTEMPTS_MAX => attempts += 1,
+                Err(Error::LockWaitTimeout) => {}
+                Err(Error::WriteConflict { .. } | Error::Deadlock | Error::LockLost)
+                    if attempts < ATTEMPTS_MAX =>
+                {
+                    attempts += 1;
+                    batch_rows = (batch_rows / SHRINK_FACTOR).max(1);
+                }
                 Err(error) => return Err(error),
             }
         }
         Ok(())
     }
 
-    /// Backfills the first batch of rows in `range`. Returns their number and the start key of the next
+    /// Backfills the first `batch_rows` rows in `range`. Returns their number and the start key of the next
     /// batch.
-    async fn fill_batch(&self, range: &KeyRange) -> Result<(u64, Bytes)> {
-        let txn =
-            self.ctx.client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
-        let options = ScanOptions { limit: Some(BATCH_ROWS), ..ScanOptions::default() };
-        let pairs = txn.scan(range.clone(), options).await?.collect().await?;
-        let Some(last) = pairs.last() else {
+    async fn fill_batch(&self, range: &KeyRange, batch_rows: usize) -> Result<(u64, Bytes)> {
+        let is_locking = batch_rows == 1;
+        let mode = if is_locking { TxnMode::Pessimistic } else { TxnMode::Optimistic };
+        let txn = self.ctx.client.begin(TxnOptions { mode, ..TxnOptions::default() }).await?;
+        let options = ScanOptions { limit: Some(batch_rows), ..ScanOptions::default() };
+        let mut pairs = txn.scan(range.clone(), options).await?.collect().await?;
+        let Some(next) = pairs.last().map(|last| KeyRange::point(&last.key).end) else {
             txn.rollback().await?;
             return Ok((0, range.end.clone()));
         };
+        let row_keys: Vec<Bytes> = pairs.iter().map(|pair| pair.key.clone()).collect();
+        if is_locking {
+            pairs = lock_and_read(&txn, row_keys).await?;
+        } else {
+            txn.locker().check_at_commit(row_keys);
+        }
         let expected = self.entries(&pairs)?;
-        let existing = txn.batch_get(distinct_keys(&expected)).await?;
+        let existing: HashMap<Bytes, Bytes> = if is_locking {
+            let entries = lock_and_read(&txn, distinct_keys(&expected)).await?;
+            entries.into_iter().map(|pair| (pair.key, pair.value)).collect()
+        } else {
+            txn.batch_get(distinct_keys(&expected)).await?.into_iter().collect()
+        };
         for ExpectedEntry { index, entry, row, .. } in expected {
             let other =
                 existing.get(&entry.key).cloned().or_else(|| txn.buffered_write(&entry.key).flatten());
@@ -136,9 +162,8 @@ impl<'a> TxnBackfill<'a> {
                 _ => txn.put(entry.key, entry.value)?,
             }
         }
-        txn.locker().check_at_commit(pairs.iter().map(|pair| pair.key.clone()));
         txn.commit().await?;
-        Ok((pairs.len() as u64, KeyRange::point(&last.key).end))
+        Ok((pairs.len() as u64, next))
     }
 
     fn entries(&self, rows: &[KvPair]) -> Result<Vec<ExpectedEntry<'a>>> {
@@ -161,6 +186,21 @@ impl<'a> TxnBackfill<'a> {
         }
         Ok(expected)
     }
+}
+
+/// Locks keys, and returns the latest values of those that exist.
+async fn lock_and_read(txn: &Transaction, keys: Vec<Bytes>) -> Result<Vec<KvPair>> {
+    let options = LockOptions {
+        wait: LockWait::TimeoutMs(LOCK_WAIT_MS),
+        return_values: true,
+        ..LockOptions::default()
+    };
+    let locked = txn.locker().lock_keys(keys.clone(), options).await?;
+    Ok(keys
+        .into_iter()
+        .zip(locked)
+        .filter_map(|(key, locked)| Some(KvPair { key, value: locked.value? }))
+        .collect())
 }
 
 fn distinct_keys(expected: &[ExpectedEntry<'_>]) -> Vec<Bytes> {

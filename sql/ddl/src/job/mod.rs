@@ -93,7 +93,7 @@ impl TableSize {
 ///
 /// # Errors
 ///
-/// Returns `SchemaChanged` if the table no longer exists.
+/// Returns `SchemaChanged` if the table no longer exists, or fails if a former source could not repeat the change.
 pub fn create(
     altered: AlteredTable,
     queued: Option<DdlJob>,
@@ -105,6 +105,9 @@ pub fn create(
     catalog: &Catalog,
 ) -> Result<DdlJob> {
     let (database, _) = schema.table_by_id(altered.old.id).ok_or(Error::SchemaChanged)?;
+    if ctx.settings.log_bin {
+        logging::way_back::check_members(actions, &altered.old, &altered.table, schema)?;
+    }
     let mut target = altered.table;
     target.has_instant_columns |= target.next_column_id != altered.old.next_column_id
         || target.columns.len() != altered.old.columns.len();

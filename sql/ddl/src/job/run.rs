@@ -10,6 +10,7 @@ use rutile_catalog::meta;
 use rutile_catalog::meta::replica::ReplicaAccess;
 use rutile_catalog::service::IdAllocator;
 use rutile_catalog::service::leased_locks::LeasedLocks;
+use rutile_catalog::service::older_users::WaitListing;
 use rutile_client::TxnOptions;
 use rutile_cluster::jobs::{Fence, JobGuard, RETRY_DELAY};
 use rutile_cluster::metadata_lock::{LockOwner, LockSet, LockWait, Precedence};
@@ -248,12 +249,11 @@ impl Runner {
         loop {
             let work = self.work()?;
             if self.can_unblock_writers(&work) {
-                match self
-                    .wait_for(false, self.withdrawals.attempt_timeout(&work), self.progress.stage())
-                    .await
-                {
+                let mut listing = self.new_listing();
+                let timeout = self.withdrawals.attempt_timeout(&work);
+                match self.wait_for(false, timeout, self.progress.stage(), &mut listing).await {
                     Err(Error::LockWaitTimeout) => {
-                        self.withdraw().await?;
+                        self.withdraw(listing).await?;
                         continue;
                     }
                     waited => waited?,
@@ -261,7 +261,7 @@ impl Runner {
             } else {
                 tokio::select! {
                     biased;
-                    waited = self.wait() => waited?,
+                    waited = self.wait(self.new_listing()) => waited?,
                     Some(error) = self.find_orphan() => return Err(error),
                 }
             }
@@ -280,7 +280,7 @@ impl Runner {
         let work = self.work()?;
         let to = stages::next(&work);
         while !Box::pin(self.try_step(to)).await? {
-            self.withdraw().await?;
+            self.withdraw(self.new_listing()).await?;
             if self.work()?.stage != work.stage {
                 return Ok(JobStage::Copying);
             }
@@ -302,8 +302,8 @@ impl Runner {
     }
 
     /// Gives up an attempt to get the table for itself, and waits until the transactions that use it now have
-    /// ended.
-    async fn withdraw(&mut self) -> Result<()> {
+    /// ended. The job stays in `listing` until then.
+    async fn withdraw(&mut self, listing: WaitListing) -> Result<()> {
         let work = self.work()?;
         let pause = self.withdrawals.attempt_timeout(&work);
         self.withdrawals.add_attempt(&work);
@@ -313,7 +313,7 @@ impl Runner {
         // Even a repeated stage is a new version, which tells those transactions from later transactions.
         self.step(if self.can_unblock_writers(&work) { JobStage::Copying } else { work.stage }).await?;
         let started = Instant::now();
-        self.wait().await?;
+        self.wait(listing).await?;
         let for_transactions = started.elapsed();
         // The lock may be held without a transaction, by HANDLER for example. The next attempt notices a
         // request to stop.
@@ -451,25 +451,37 @@ impl Runner {
     async fn find_orphan(&self) -> Option<Error> {
         let work = self.work().ok().filter(|work| stages::can_validate_early(work))?;
         let scratch = ProgressTracker::default();
-        self.wait_for(true, self.withdrawals.time_left(&work), scratch.stage()).await.ok()?;
+        self.wait_for(true, self.withdrawals.time_left(&work), scratch.stage(), &mut self.new_listing())
+            .await
+            .ok()?;
         let schema = self.host.catalog.snapshot();
         let ctx = self.host.context(&work.settings, &scratch);
         let validated = validate::validate_foreign_keys(work.old.id, &schema, &scratch, &ctx).await;
         validated.err().filter(|error| matches!(error, Error::NoReferencedRow { .. }))
     }
 
+    fn new_listing(&self) -> WaitListing {
+        WaitListing::new(self.lock_owner.connection())
+    }
+
     /// Waits until no session uses a definition from before the current stage.
-    async fn wait(&self) -> Result<()> {
+    async fn wait(&self, mut listing: WaitListing) -> Result<()> {
         let work = self.work()?;
         let timeout = if stages::is_irrevocable(&work) {
             IRREVOCABLE_WAIT_TIMEOUT
         } else {
             self.withdrawals.time_left(&work)
         };
-        self.wait_for(false, timeout, self.progress.stage()).await
+        self.wait_for(false, timeout, self.progress.stage(), &mut listing).await
     }
 
-    async fn wait_for(&self, only_writers: bool, timeout: Duration, stage: &ExecutionStage) -> Result<()> {
+    async fn wait_for(
+        &self,
+        only_writers: bool,
+        timeout: Duration,
+        stage: &ExecutionStage,
+        listing: &mut WaitListing,
+    ) -> Result<()> {
         let work = self.work()?;
         let table = step::table_id(&work);
         let mut tables = vec![table];
@@ -487,11 +499,10 @@ impl Runner {
             reason.is_some_and(|reason| reason == StopReason::OwnershipLost || !is_irrevocable)
         };
         let users = OlderUsers { tables: &tables, version: work.since, only_writers };
-        let connection = Some(self.lock_owner.connection());
         tokio::select! {
             biased;
             () = self.progress.wait_until(stops) => Err(Error::QueryInterrupted),
-            waited = self.host.catalog.wait_for(users, timeout, stage, connection) => waited,
+            waited = self.host.catalog.wait_for(users, timeout, stage, Some(listing)) => waited,
         }
     }
 
@@ -521,7 +532,7 @@ impl Runner {
                     // Repeat the stage as a new version, to wait for transactions that may not have seen all
                     // entries.
                     self.step(work.stage).await?;
-                    self.wait().await?;
+                    self.wait(self.new_listing()).await?;
                 }
                 for (pending, table) in pending_checks {
                     backfill::check::verify_unique(pending, &table, &ctx).await?;
@@ -745,13 +756,13 @@ impl Runner {
                 Ok(true) if to == JobStage::Initial => return,
                 // Ignore a timeout: a longer-running transaction may see a spurious duplicate, which is
                 // harmless.
-                Ok(true) => drop(self.wait().await),
+                Ok(true) => drop(self.wait(self.new_listing()).await),
                 Err(error) => {
                     tracing::warn!(job = self.job.id.0, %error, "failed to roll back DDL job; will retry");
                     match self.read_record().await {
                         // The client learns the outcome from the job record.
                         RecordState::Lost => return,
-                        RecordState::Ahead => drop(self.wait().await),
+                        RecordState::Ahead => drop(self.wait(self.new_listing()).await),
                         RecordState::Unchanged => tokio::time::sleep(RETRY_DELAY).await,
                     }
                 }

@@ -18,6 +18,7 @@ use rutile_schema::model::{
 use super::stages::{self, definition, shows_target};
 use crate::definition::foreign_key;
 use crate::definition::foreign_key::ForeignKeyContext;
+use crate::logging::way_back;
 use crate::lookup;
 
 /// Returns the marker that identifies the job in its table's definition.
@@ -173,7 +174,8 @@ pub fn step(
     let is_public = to >= JobStage::Public;
     if let Some(statement) = work.statement.take_if(|_| is_public).filter(|_| schema.binlog_enabled()) {
         work.is_logged = true;
-        changes.push(CatalogChange::Log(statement));
+        let logged = way_back::with_computed_rows(*statement, &work, schema);
+        changes.extend(logged.into_iter().map(Box::new).map(CatalogChange::Log));
     }
     let mut job = job.clone();
     job.schema_state = schema_state(&work, to);

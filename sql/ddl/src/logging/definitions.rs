@@ -11,7 +11,7 @@ use rutile_schema::model::program::{ProgramDetail, RoutineInfo};
 use rutile_schema::model::{
     CatalogChange, DatabaseId, InfoSchema, LoggedStatement, StoredProgram, TableId, TableInfo, ViewInfo,
 };
-use rutile_types::{Collation, SqlMode, SystemZone, TimeZone};
+use rutile_types::{Collation, SqlMode, TimeZone};
 
 use super::UTF8MB4_GENERAL_CI;
 use super::text::StatementText;
@@ -27,7 +27,6 @@ use super::text::StatementText;
 /// a dump. Otherwise later statements would rename or drop them here, but not on the replica.
 pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec<LoggedStatement> {
     let new = old.with_changes(old.version(), changes);
-    let system_zone = old.variables().system_zone();
     let name_of = |id: DatabaseId| new.database_by_id(id).map_or("", |entry| entry.info.name.as_str());
     let is_accessible = |id: TableId| {
         old.table_by_id(id).is_some_and(|(_, table)| !table.change.is_some_and(|change| change.creates))
@@ -57,10 +56,7 @@ pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec
                 let sql = show_create::table(database, &replicated, table.auto_increment, &TimeZone::utc());
                 logged.push(LoggedStatement { contents: vec![table.id], ..generated(Some(database), sql) });
                 later.extend(
-                    table
-                        .triggers
-                        .iter()
-                        .map(|trigger| create_program(database, trigger, &table.name, &system_zone)),
+                    table.triggers.iter().map(|trigger| create_program(database, trigger, &table.name, old)),
                 );
             }
             CatalogChange::PutProgram(database, program) => {
@@ -70,7 +66,7 @@ pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec
                     later.push(drop_program(database, kind, &program.name));
                 }
                 let invoked = function_by_invoker(program).filter(|_| has_views);
-                later.push(create_program(database, invoked.as_ref().unwrap_or(program), "", &system_zone));
+                later.push(create_program(database, invoked.as_ref().unwrap_or(program), "", old));
                 let sql = format!("ALTER FUNCTION {} SQL SECURITY DEFINER", quote_name(&program.name));
                 secured.extend(invoked.map(|_| generated(Some(database), sql)));
             }
@@ -122,16 +118,27 @@ pub(super) fn generated(database: Option<&str>, sql: String) -> LoggedStatement 
     }
 }
 
+/// Returns a statement that defines nothing, with collations that MySQL 5.7 and MariaDB know too.
+pub(super) fn portable(database: &str, sql: String) -> LoggedStatement {
+    LoggedStatement {
+        collation_connection: UTF8MB4_GENERAL_CI,
+        collation_server: UTF8MB4_GENERAL_CI,
+        ..generated(Some(database), sql)
+    }
+}
+
 fn create_program(
     database: &str,
     program: &StoredProgram,
     table: &str,
-    system_zone: &SystemZone,
+    schema: &InfoSchema,
 ) -> LoggedStatement {
+    let system_zone = &schema.variables().system_zone();
     let mut statement = generated(Some(database), String::new());
     let mut program = program.clone();
     if let ProgramDetail::Event(event) = &mut program.detail {
-        statement.time_zone.clone_from(&event.time_zone);
+        statement.time_zone = TimeZone::resolve(&event.time_zone, system_zone)
+            .map_or_else(|_| event.time_zone.clone(), |zone| super::logged_zone(&zone, schema));
         // The replica would otherwise skip an expired event, and stop at a later statement on it.
         event.preserve |= event.schedule.end_s().is_some_and(|end_s| end_s < statement.time_us / 1_000_000);
     }

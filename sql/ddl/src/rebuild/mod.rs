@@ -139,6 +139,8 @@ fn kept_columns(
 pub struct Copier {
     pub old: Arc<TableInfo>,
     pub new: Arc<TableInfo>,
+    /// For each column of `new`, the offset of the column of `old` from which it gets its values.
+    sources: Vec<Option<usize>>,
     /// The algorithm that MySQL would use.
     algorithm: DdlAlgorithm,
     /// Default expressions of the added columns, evaluated per row.
@@ -178,6 +180,11 @@ impl Copier {
         Ok(Copier {
             old: Arc::clone(old),
             new: Arc::clone(new),
+            sources: new
+                .columns
+                .iter()
+                .map(|new| old.columns.iter().position(|old| old.id == new.id))
+                .collect(),
             algorithm,
             defaults,
             kept: kept_columns(old, new, &rules, algorithm, ctx.eval.sql_mode.is_strict()),
@@ -188,6 +195,15 @@ impl Copier {
             last_auto_id: 0,
             generated_auto_id: false,
         })
+    }
+
+    /// Creates a copier between two tables whose columns differ only in their IDs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an expression of the tables cannot be bound.
+    pub fn for_layout(old: &Arc<TableInfo>, new: &Arc<TableInfo>, ctx: &StatementContext) -> Result<Copier> {
+        Ok(Copier { old: Arc::clone(old), ..Copier::new(new, new, DdlAlgorithm::Inplace, ctx)? })
     }
 
     /// Returns whether converting a row always gives the same result.
@@ -322,7 +338,7 @@ impl Copier {
         let mut row = Vec::with_capacity(self.new.columns.len());
         let new = Arc::clone(&self.new);
         for (new_offset, column) in new.columns.iter().enumerate() {
-            let value = match self.old.columns.iter().position(|old| old.id == column.id) {
+            let value = match self.sources[new_offset] {
                 Some(offset) if self.kept.contains(&new_offset) => stored[offset].clone(),
                 _ if column.generated.is_some() => Datum::Null,
                 Some(offset) => self.value(stored[offset].clone(), &self.old.columns[offset], column)?,
@@ -331,7 +347,11 @@ impl Copier {
                 }
                 None => constraint::origin_default(&self.eval, column)?,
             };
-            row.push(if column.auto_increment { self.assign_auto_id(value, column)? } else { value });
+            row.push(if column.auto_increment {
+                self.assign_auto_id(value, new_offset, column)?
+            } else {
+                value
+            });
         }
         let mut charge = ValueCharge::default();
         for (offset, expr) in &self.defaults {
@@ -375,6 +395,16 @@ impl Copier {
         let number_format = |ty: &FieldType| (ty.tp, ty.decimals, ty.unsigned);
         match column.ty.family() {
             Family::Double | Family::Enum if is_in_place => return Ok(value),
+            Family::Time if is_in_place && number_format(&old.ty) == number_format(&column.ty) => {
+                return Ok(value);
+            }
+            // The text of a value does not determine it if a member is the empty string.
+            Family::Enum
+                if (old.ty.tp, old.ty.collation, &old.ty.elems)
+                    == (column.ty.tp, column.ty.collation, &column.ty.elems) =>
+            {
+                return Ok(value);
+            }
             Family::Double if number_format(&old.ty) == number_format(&column.ty) => return Ok(value),
             _ => {}
         }
@@ -411,14 +441,12 @@ impl Copier {
 
     /// Tracks the AUTO_INCREMENT value of a row, generating the next value if it is NULL or 0. A stored 0 is
     /// kept if the column already was AUTO_INCREMENT, or with `NO_AUTO_VALUE_ON_ZERO`.
-    fn assign_auto_id(&mut self, value: Datum, column: &ColumnInfo) -> Result<Datum> {
-        let keeps_zero = |old: &ColumnInfo| {
-            old.id == column.id
-                && (old.auto_increment || self.eval.sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO))
-        };
-        if auto_id::to_number(&value)
-            .is_some_and(|number| number != 0 || self.old.columns.iter().any(keeps_zero))
-        {
+    fn assign_auto_id(&mut self, value: Datum, offset: usize, column: &ColumnInfo) -> Result<Datum> {
+        let keeps_zero = self.sources[offset].is_some_and(|source| {
+            self.old.columns[source].auto_increment
+                || self.eval.sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO)
+        });
+        if auto_id::to_number(&value).is_some_and(|number| number != 0 || keeps_zero) {
             self.last_auto_id = self.last_auto_id.max(auto_id::to_counter(&value, column));
             return Ok(value);
         }

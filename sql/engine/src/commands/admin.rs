@@ -102,15 +102,16 @@ pub(crate) async fn backup(
                 Some(time) => Some(history::wall_ms_of(caller, time, ctx).await?),
                 None => None,
             };
-            rutile_backup::restore(
-                statement,
-                renamed.as_ref(),
-                as_of_ms,
-                policy,
-                ctx,
-                &caller.frame.instance().catalog,
-            )
-            .await?
+            let renamed = renamed.as_ref();
+            let restored =
+                rutile_backup::restore(statement, renamed, as_of_ms, policy, ctx, &instance.catalog).await?;
+            if let Some(settings) = &restored.settings {
+                super::globals::warn_of_other_settings(&instance, settings, ctx);
+            }
+            for warning in &restored.warnings {
+                ctx.eval.warn(warning);
+            }
+            restored.summary
         }
         BackupAction::Export { as_of } => {
             let past = match as_of {
@@ -119,6 +120,10 @@ pub(crate) async fn backup(
             };
             let ts = past.as_ref().map(|past| past.ts());
             rutile_backup::export_parquet(statement, ts, policy, ctx, &instance.catalog).await?
+        }
+        BackupAction::List => {
+            let items = rutile_backup::list(statement, policy, ctx).await?;
+            return Ok(caller.output_to_result(show::tasks::backup_list(items)?, Arc::clone(ctx)));
         }
         BackupAction::Stop => {
             ctx.effects

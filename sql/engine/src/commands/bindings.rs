@@ -7,7 +7,8 @@ use super::Caller;
 use crate::instance::now_micros;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{BindingAction, BindingStatement};
-use rutile_schema::model::binding::{Binding, Bindings, plain_digest};
+use rutile_parser::text::hint_transfer::plain_digest;
+use rutile_schema::model::binding::{Binding, Bindings};
 
 pub(crate) async fn bind(caller: &mut Caller<'_>, bind: &BindingStatement) -> Result<()> {
     let options = caller.frame.settings().parse;

@@ -5,20 +5,40 @@
 //! just loaded, and `CREATE … IF NOT EXISTS` would merge the two.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use rutile_error::{Error, Result};
 use rutile_parser::NameCase;
 use rutile_parser::ast::{ObjectName, Statement, ViewAction};
 use rutile_schema::model::InfoSchema;
 
+use crate::runner::checkpoint::{Delta, Entries, Key};
+
 /// The tables, views and databases that a session has created, as it wrote their names.
-#[derive(Default)]
-pub(super) struct CreatedNames(HashSet<Name>);
+#[derive(Clone, Default)]
+pub(crate) struct CreatedNames(Arc<HashSet<Name>>);
 
 /// A database in lower case and one of its tables, or `None` and a database.
 type Name = (Option<String>, String);
 
 impl CreatedNames {
+    /// Adds the changes since `saved` to a checkpoint.
+    pub(crate) fn add_changes(&self, saved: &CreatedNames, delta: &mut Delta) {
+        if !Arc::ptr_eq(&self.0, &saved.0) {
+            let key = |(database, name): &Name| Key::CreatedName(database.clone(), name.clone());
+            self.0.difference(&saved.0).for_each(|name| delta.put(key(name), &()));
+            saved.0.difference(&self.0).for_each(|name| delta.remove(key(name)));
+        }
+    }
+
+    pub(crate) fn restore(entries: &mut Entries) -> CreatedNames {
+        let names = entries.take_all(|key| match key {
+            Key::CreatedName(database, name) => Some((database.clone(), name.clone())),
+            _ => None,
+        });
+        CreatedNames(Arc::new(names.into_iter().map(|(name, _)| name).collect()))
+    }
+
     /// Checks a statement that tolerates an existing or missing object, and records the name that it creates.
     ///
     /// # Errors
@@ -64,9 +84,9 @@ impl CreatedNames {
                 return Err(Error::NamesDifferInCase { name, earlier: earlier.clone() });
             }
             if creates {
-                self.0.insert((database, name))
+                Arc::make_mut(&mut self.0).insert((database, name))
             } else {
-                self.0.remove(&(database, name))
+                Arc::make_mut(&mut self.0).remove(&(database, name))
             };
         }
         Ok(())

@@ -15,8 +15,8 @@ use super::audit::{Audit, without_row_values};
 use super::program::{call, diagnostics};
 use super::time_zone_tables::TimeZoneLoad;
 use super::{
-    Caller, QueryResult, accounts, admin, analyze, bindings, binlog, clone, create_select, definition,
-    encryption, explain_connection, globals, handler, maintenance, prepared, privileges, replica,
+    Caller, OkInfo, QueryResult, accounts, admin, analyze, bindings, binlog, clone, create_select,
+    definition, encryption, explain_connection, globals, handler, maintenance, prepared, privileges, replica,
     resource_groups, set, split, table_locks, tracking, transaction, undo, xa,
 };
 use crate::runner::{StatementRequest, past_access};
@@ -80,6 +80,81 @@ impl Class {
     }
 }
 
+/// The effects of a statement that outlast its session. A proxied session needs a
+/// [permit](crate::runner::permits) for them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LastingEffects {
+    /// It has none, except through commits and the statements that it runs. These get their own permits.
+    Indirect,
+    /// Like `Indirect`, but if it commits, that is the last thing that it does, and it returns no rows.
+    FinalCommit,
+    Direct,
+}
+
+impl LastingEffects {
+    /// Has no default arm, so that a new statement does not compile until it is classified.
+    fn of(statement: &Statement) -> LastingEffects {
+        use LastingEffects::{Direct, FinalCommit, Indirect};
+        use Statement as S;
+        let is_global = |scope: &Option<ast::VarScope>| !matches!(scope, None | Some(ast::VarScope::Session));
+        let sets_global =
+            |item: &ast::SetItem| matches!(item, ast::SetItem::System { scope, .. } if is_global(scope));
+        match statement {
+            S::Insert(_) | S::Update(_) | S::Delete(_) | S::LoadData(_) | S::Commit(_) => FinalCommit,
+            // The prepared statement is classified when it runs.
+            S::Execute { .. } => FinalCommit,
+            S::Set(items) if items.iter().any(sets_global) => Direct,
+            S::SetTransaction(set) if is_global(&set.scope) => Direct,
+            S::Bind(bind) if bind.global => Direct,
+            S::Set(_) | S::SetTransaction(_) | S::Bind(_) | S::SetRole(_) | S::Use(_) => Indirect,
+            S::Query(_) | S::Explain(_) | S::Do(_) | S::Call(_) | S::Handler(_) | S::Empty => Indirect,
+            S::Begin(_) | S::Rollback(_) | S::Savepoint(_) | S::RollbackTo(_) | S::ReleaseSavepoint(_) => {
+                Indirect
+            }
+            S::LockTables(_) | S::UnlockTables | S::LockInstance { .. } => Indirect,
+            S::Prepare { .. } | S::Deallocate { .. } | S::Signal(_) | S::GetDiagnostics(_) => Indirect,
+            S::Show(_) | S::Describe { .. } | S::Help(_) => Indirect,
+            S::TableMaintenance { verb: ast::MaintenanceOp::Checksum, .. } => Indirect,
+            S::CreateDatabase(_) | S::AlterDatabase(_) | S::DropDatabase(_) | S::CreateClone(_) => Direct,
+            S::CreateTable(_) | S::AlterTable(_) | S::DropTable(_) | S::RenameTable(_) => Direct,
+            S::TruncateTable(_) | S::RecycleBin(_) | S::CreateIndex(_) | S::DropIndex(_) => Direct,
+            S::CreateView(_) | S::DropView(_) | S::CreateRoutine(_) | S::AlterRoutine { .. } => Direct,
+            S::CreateTrigger(_) | S::CreateEvent(_) | S::AlterEvent(_) | S::DropProgram { .. } => Direct,
+            S::CreateUser(_) | S::AlterUser(_) | S::DropUser { .. } | S::RenameUser(_) => Direct,
+            S::CreateRole { .. } | S::DropRole { .. } | S::SetDefaultRole { .. } | S::SetPassword(_) => {
+                Direct
+            }
+            S::Grant(_) | S::Revoke(_) | S::GrantRoles { .. } | S::RevokeRoles { .. } => Direct,
+            S::SpatialSystem(_)
+            | S::ResourceGroup(_)
+            | S::SetResourceGroup { .. }
+            | S::ResetPersist { .. } => Direct,
+            S::Flush { .. } | S::Binlog(_) | S::Backup(_) | S::Shutdown | S::Kill(_) => Direct,
+            S::Replica(_) | S::RotateMasterKey | S::Undo(_) | S::Xa(_) => Direct,
+            S::Analyze(_) | S::TableMaintenance { .. } | S::SplitTable(_) | S::Admin(_) => Direct,
+        }
+    }
+}
+
+/// Gets the permit that a statement of a proxied session needs before it starts.
+async fn permit_statement(caller: &mut Caller<'_>, statement: &Statement) -> Result<()> {
+    let frame = &mut *caller.frame;
+    // Such a DML statement may change accounts or definitions.
+    let effects =
+        if mysql_tables::writes_mysql_tables(frame.name_case(), statement, frame.database.as_deref())
+            || GrantDeletion::of(statement, frame).is_some()
+        {
+            LastingEffects::Direct
+        } else {
+            LastingEffects::of(statement)
+        };
+    frame.statement.is_whole_command &= effects == LastingEffects::FinalCommit;
+    if effects == LastingEffects::Direct {
+        frame.state.permit_effects().await?;
+    }
+    Ok(())
+}
+
 /// Runs a statement of a client, a stored program or an event up to the point where its result is available.
 pub(crate) async fn execute(
     caller: &mut Caller<'_>,
@@ -127,6 +202,9 @@ async fn authorize_and_run(
         && !matches!(statement, S::SetPassword(_) | S::AlterUser(_))
     {
         return Err(Error::MustChangePassword);
+    }
+    if caller.frame.state.awaiting_permit().is_some() {
+        Box::pin(permit_statement(caller, statement)).await?;
     }
     caller.frame.state.connection.status.lock().counters.count_command(command_counter(statement));
     if let Some(objects) = &mut caller.objects {
@@ -265,7 +343,11 @@ async fn run_command(
         S::SetResourceGroup { name, connections } => resource_groups::set(caller.frame, name, connections)?,
         S::Bind(bind) => bindings::bind(caller, bind).await?,
         S::Binlog(binlog) => Box::pin(binlog::delete_binlogs(caller, binlog, ctx)).await?,
-        S::Replica(statement) => Box::pin(replica::execute(caller, statement, ctx)).await?,
+        S::Replica(control) => {
+            Box::pin(replica::execute(caller, control, ctx)).await?;
+            tracking::track_statement(caller.frame, statement);
+            return Ok(QueryResult::Ok(OkInfo { affected_rows: ctx.effects.affected_rows(), ..caller.ok() }));
+        }
         S::Backup(backup) => return Box::pin(admin::backup(caller, backup, ctx)).await,
         S::CreateClone(create) => return Box::pin(clone::create_clone(caller, create, ctx)).await,
         S::SplitTable(statement) => return Box::pin(split::split_table(caller, statement, ctx)).await,

@@ -54,7 +54,7 @@ pub(super) async fn check_stores(client: &Client) -> Result<()> {
 /// Warns if a statement copies the data of an encrypted cluster to files that are not encrypted.
 pub(super) async fn warn_of_plain_backup(backup: &Backup, ctx: &StatementContext) -> Result<()> {
     let warning = match backup.action {
-        BackupAction::Restore { .. } | BackupAction::Stop => return Ok(()),
+        BackupAction::Restore { .. } | BackupAction::Stop | BackupAction::List => return Ok(()),
         BackupAction::Export { .. } => {
             "the cluster is encrypted, but this export is not encrypted; protect its files"
         }

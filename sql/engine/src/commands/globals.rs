@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 
 use rutile_auth::{AccountName, GlobalPrivilege as Global};
+use rutile_backup::BackupSettings;
 use rutile_binlog::service::DERIVED_VARIABLES;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::VarScope;
 use rutile_schema::model::lock::LockRequest;
-use rutile_schema::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE};
+use rutile_schema::model::variables::{CUTOVER, PARTIAL_REVOKES, SYSTEM_TIME_ZONE};
 use rutile_types::Datum;
 
 use super::{Caller, audit, set, table_locks};
-use crate::instance::Modes;
+use crate::instance::{Instance, Modes};
 use crate::variables::definitions::{Variable, find};
 use crate::variables::layers::Assignment;
 use crate::variables::{VariableValue, VariableValues, canonical_name, lookup, value_by_name};
@@ -139,6 +140,22 @@ fn assignment_text(assignment: &Assignment) -> String {
     format!("SET {scope} {} = {value}", assignment.variable.name)
 }
 
+/// Gives a warning with a SET statement for each setting in which the cluster of a backup differed.
+pub(super) fn warn_of_other_settings(instance: &Instance, settings: &BackupSettings, ctx: &StatementContext) {
+    let schema = instance.catalog.snapshot();
+    let mut assignments = instance.assignments_between(schema.variables(), &settings.variables);
+    // The record of a cutover is not a setting.
+    assignments.retain(|assignment| assignment.variable.name != CUTOVER);
+    if settings.has_binlog != schema.binlog_enabled() {
+        let variable = find(BINLOG_SWITCH).expect("the switch is defined in the variable table");
+        let value = Some(VariableValue::Bool(settings.has_binlog));
+        assignments.push(Assignment { variable, value, is_deferred: false });
+    }
+    for assignment in &assignments {
+        ctx.eval.warn(&Error::SettingDiffers { statement: assignment_text(assignment) });
+    }
+}
+
 async fn apply_assignments(
     caller: &mut Caller<'_>,
     mut assignments: Vec<Assignment>,
@@ -170,6 +187,7 @@ async fn apply_assignments(
     let store = || {
         instance.catalog.change_variables(|stored| {
             assignments.iter().for_each(|assignment| assignment.store(stored));
+            crate::instance::cutover::update_former_job(stored, None);
             if instance.lacks_partial_revokes(stored) {
                 stored.enable_partial_revokes();
             }

@@ -9,7 +9,7 @@ mod bindings;
 mod binlog;
 mod clone;
 mod create_select;
-mod created_names;
+pub(crate) mod created_names;
 mod definition;
 pub(crate) mod dispatch;
 mod encryption;
@@ -63,7 +63,7 @@ pub(crate) struct Caller<'a> {
 pub(crate) struct SessionObjects {
     pub prepared: PreparedStatements,
     pub handlers: OpenHandlers,
-    created_names: CreatedNames,
+    pub created_names: CreatedNames,
 }
 
 impl SessionObjects {

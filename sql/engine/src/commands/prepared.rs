@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ahash::AHashMap;
+use ahash::{AHashMap, AHashSet};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_base::checkpoint::interruptible;
@@ -18,6 +18,7 @@ use rutile_parser::ast::{PrepareSource, SetVar, Statement};
 use rutile_parser::text::shape::Shape;
 use rutile_parser::{ParseOptions, Parsed, parse_first};
 use rutile_planner::plan::{DerivedParam, Schema, SchemaRef};
+use serde::{Deserialize, Serialize};
 
 use super::accounts::grant_tables::GrantDeletion;
 use super::program::call;
@@ -26,11 +27,14 @@ use super::{Caller, QueryResult, dispatch, privileges};
 use crate::instance::Instance;
 use crate::instance::account_share::UsageGuard;
 use crate::instance::connection::ConnectionHandle;
-use crate::plan_cache::{self, CachedStatement};
+use crate::plan_cache::CachedStatement;
+use crate::runner::checkpoint::{Delta, Entries, Key, decode_with_bytes};
 use crate::runner::{Frame, StatementRequest, authorize, past, planning};
 
 /// One prepared statement.
 pub struct Prepared {
+    /// The name from PREPARE.
+    name: Option<String>,
     /// Syntax tree.
     pub statement: Arc<Statement>,
     /// SQL text, for the process list.
@@ -56,7 +60,105 @@ pub struct Prepared {
     usage: Option<UsageGuard>,
 }
 
+/// The serialized form of a prepared statement, without its text.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SavedStatement {
+    name: Option<String>,
+    parse_options: ParseOptions,
+    database: Option<String>,
+    derived_params: Vec<Option<DerivedParam>>,
+}
+
+/// The prepared statements that a session's proxy holds.
+#[derive(Default)]
+pub(crate) struct SavedStatements {
+    last_id: u32,
+    ids: AHashSet<u32>,
+}
+
+/// The ids of the statements that were prepared and deallocated between two checkpoints.
+pub(crate) struct StatementChanges {
+    last_id: u32,
+    added: Vec<u32>,
+    removed: Vec<u32>,
+}
+
+impl StatementChanges {
+    pub(crate) fn removed(&self) -> &[u32] {
+        &self.removed
+    }
+}
+
+impl SavedStatements {
+    pub(crate) fn apply(&mut self, changes: StatementChanges) {
+        self.last_id = changes.last_id;
+        self.ids.extend(changes.added);
+        for id in &changes.removed {
+            self.ids.remove(id);
+        }
+    }
+}
+
 impl Prepared {
+    fn save(&self) -> (SavedStatement, &[u8]) {
+        let Prepared {
+            name,
+            text,
+            parse_options,
+            database,
+            derived_params,
+            // These follow from the text.
+            statement: _,
+            params: _,
+            set_vars: _,
+            summary: _,
+            shape: _,
+            reservation: _,
+            usage: _,
+            // Only the response to COM_STMT_PREPARE needs these.
+            columns: _,
+        } = self;
+        let saved = SavedStatement {
+            name: name.clone(),
+            parse_options: *parse_options,
+            database: database.clone(),
+            derived_params: derived_params.clone(),
+        };
+        (saved, text)
+    }
+
+    /// Creates a statement that has not been described.
+    fn new(
+        frame: &Frame,
+        text: Bytes,
+        parsed: Parsed,
+        parse_options: ParseOptions,
+        database: Option<String>,
+    ) -> Result<Prepared> {
+        let Parsed { statement, params, set_vars, tree_bytes, .. } = parsed;
+        let mut reservation = frame.state.memory.reserve();
+        // The shape is a second copy of the text.
+        reservation.grow(tree_bytes + 2 * text.len())?;
+        let shape =
+            || Shape::scan(&text, parse_options, database.as_deref().unwrap_or_default().as_bytes(), true);
+        Ok(Prepared {
+            name: None,
+            params,
+            derived_params: Vec::new(),
+            set_vars,
+            columns: Schema::empty(),
+            summary: frame.instance().statements.summary(&text, parse_options, database.as_deref()),
+            shape: is_planned(&statement, frame).then(shape).flatten().map(Arc::new),
+            statement: Arc::new(statement),
+            database,
+            text,
+            parse_options,
+            reservation,
+            usage: None,
+        })
+    }
+
     /// Returns the statement's entry in the plan cache, if its plans can be cached.
     pub(crate) fn cached(&self, instance: &Instance) -> Option<CachedStatement> {
         Some(instance.plan_cache.get_prepared(Arc::clone(self.shape.as_ref()?), &self.statement, self.params))
@@ -89,10 +191,40 @@ impl PreparedStatements {
     /// Stores a statement and returns its new id.
     pub fn add(&mut self, prepared: Prepared) -> u32 {
         self.last_id = self.last_id.wrapping_add(1).max(1);
-        let listed = PreparedUse::new(self.last_id, &prepared.text, prepared.parse_options);
-        self.status.lock().prepared.insert(self.last_id, listed);
-        self.by_id.insert(self.last_id, prepared);
+        self.insert(self.last_id, prepared);
         self.last_id
+    }
+
+    fn insert(&mut self, id: u32, prepared: Prepared) {
+        let mut listed = PreparedUse::new(id, &prepared.text, prepared.parse_options);
+        listed.name.clone_from(&prepared.name);
+        self.status.lock().prepared.insert(id, listed);
+        self.by_name.extend(prepared.name.as_ref().map(|name| (name.to_lowercase(), id)));
+        self.by_id.insert(id, prepared);
+    }
+
+    /// Adds the changes since `saved` to a checkpoint, and returns them.
+    pub(crate) fn add_changes(&self, saved: &SavedStatements, delta: &mut Delta) -> StatementChanges {
+        // The other fields follow from these, or end with a statement.
+        let PreparedStatements { by_id, last_id, by_name: _, executing: _, status: _ } = self;
+        delta.put_if_changed(Key::LastPreparedId, last_id, &saved.last_id);
+        let is_new = |id: &u32| by_id.contains_key(id);
+        let added: Vec<u32> = match last_id.checked_sub(saved.last_id) {
+            Some(count) if count as usize <= by_id.len() => {
+                (saved.last_id..*last_id).map(|id| id + 1).filter(is_new).collect()
+            }
+            _ => by_id.keys().copied().filter(|id| !saved.ids.contains(id)).collect(),
+        };
+        let mut removed = Vec::new();
+        if saved.ids.len() + added.len() != by_id.len() {
+            removed.extend(saved.ids.iter().filter(|id| !by_id.contains_key(id)));
+        }
+        for id in &added {
+            let (statement, text) = by_id[id].save();
+            delta.put_with_bytes(Key::Prepared(*id), &statement, text);
+        }
+        removed.iter().for_each(|id| delta.remove(Key::Prepared(*id)));
+        StatementChanges { last_id: *last_id, added, removed }
     }
 
     /// Returns the statement with this id.
@@ -123,9 +255,7 @@ impl PreparedStatements {
     /// Stores a statement for `PREPARE name FROM …`. Returns whether it replaced one with the same name.
     pub fn add_named(&mut self, name: &str, prepared: Prepared) -> bool {
         let replaced = self.remove_named(name).is_ok();
-        let id = self.add(prepared);
-        self.status.lock().prepared.entry(id).and_modify(|listed| listed.name = Some(name.to_owned()));
-        self.by_name.insert(name.to_lowercase(), id);
+        self.add(Prepared { name: Some(name.to_owned()), ..prepared });
         replaced
     }
 
@@ -250,43 +380,50 @@ pub(crate) fn count_prepared(frame: &Frame, prepared: &mut Prepared) -> Result<(
     Ok(())
 }
 
+/// Returns whether a statement is one plan, which can be described and cached.
+fn is_planned(statement: &Statement, frame: &Frame) -> bool {
+    matches!(
+        statement,
+        Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
+    ) && GrantDeletion::of(statement, frame).is_none()
+        && TimeZoneLoad::of(statement, frame).is_none()
+}
+
+/// Restores the prepared statements of a checkpoint, and returns their ids. They are only parsed, because their
+/// tables may be gone. Each execution plans its statement and checks the privileges anyway.
+pub(crate) fn restore(
+    frame: &Frame,
+    statements: &mut PreparedStatements,
+    entries: &mut Entries,
+) -> Result<Vec<u32>> {
+    statements.last_id = entries.take(&Key::LastPreparedId)?;
+    let mut ids = Vec::new();
+    for (id, value) in entries.take_all(|key| if let Key::Prepared(id) = key { Some(*id) } else { None }) {
+        let (SavedStatement { name, parse_options, database, derived_params }, text) =
+            decode_with_bytes(&value)?;
+        let parsed = parse_first(text, parse_options)?;
+        let prepared = Prepared::new(frame, Bytes::copy_from_slice(text), parsed, parse_options, database)?;
+        let mut prepared = Prepared { name, derived_params, ..prepared };
+        count_prepared(frame, &mut prepared)?;
+        statements.insert(id, prepared);
+        ids.push(id);
+    }
+    Ok(ids)
+}
+
 /// Parses and describes a statement.
 pub(crate) fn make_prepared(caller: &Caller<'_>, text: Bytes) -> Result<Prepared> {
-    let parsed = parse_one(caller.frame, &text)?;
+    let mut parsed = parse_one(caller.frame, &text)?;
     if !is_preparable(&parsed.statement) || super::is_diagnostic(&parsed.statement) {
         return Err(Error::NotPreparable);
     }
     if parsed.params > PARAMS_MAX {
         return Err(Error::TooManyPlaceholders);
     }
-    let Parsed { statement, params, set_vars, warnings, tree_bytes, .. } = parsed;
-    let mut reservation = caller.frame.state.memory.reserve();
-    // The shape is a second copy of the text.
-    reservation.grow(tree_bytes + 2 * text.len())?;
-    let is_command = GrantDeletion::of(&statement, caller.frame).is_some()
-        || TimeZoneLoad::of(&statement, caller.frame).is_some();
-    let is_planned = !is_command
-        && matches!(
-            statement,
-            Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
-        );
-    let mut prepared = Prepared {
-        statement: Arc::new(statement),
-        database: caller.frame.database.clone(),
-        params,
-        derived_params: Vec::new(),
-        set_vars,
-        columns: Schema::empty(),
-        summary: caller.frame.summary(&text),
-        shape: plan_cache::shape(&text, caller.frame.database.as_deref(), &caller.frame.settings(), true)
-            .filter(|_| is_planned)
-            .map(Arc::new),
-        text,
-        parse_options: caller.frame.settings().parse,
-        reservation,
-        usage: None,
-    };
-    if is_planned {
+    let frame = &*caller.frame;
+    let warnings = std::mem::take(&mut parsed.warnings);
+    let mut prepared = Prepared::new(frame, text, parsed, frame.settings().parse, frame.database.clone())?;
+    if is_planned(&prepared.statement, frame) {
         describe(caller, &mut prepared)?;
     } else if let Statement::Call(call) = &*prepared.statement {
         privileges::check(caller.frame, &prepared.statement)?;

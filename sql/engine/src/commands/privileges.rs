@@ -277,6 +277,9 @@ impl PrivilegeChecker<'_> {
             }),
             Statement::Replica(replica) => self.access.check_global(match **replica {
                 ReplicaStatement::Reset => &[Global::RELOAD],
+                ReplicaStatement::CheckSource { .. } => {
+                    &[Global::SUPER, Global::REPLICATION_SLAVE_ADMIN, Global::REPLICATION_CLIENT]
+                }
                 _ => &[Global::SUPER, Global::REPLICATION_SLAVE_ADMIN],
             }),
             Statement::LockInstance { lock: true } => self.access.check_global(&[Global::BACKUP_ADMIN]),
@@ -398,6 +401,10 @@ impl PrivilegeChecker<'_> {
     fn backup(&self, backup: &Backup) -> Result<()> {
         let (role, data, renamed): (&[Global], _, _) = match &backup.action {
             BackupAction::Restore { renamed, .. } => (&[Global::SUPER], Privileges::CREATE, renamed.as_ref()),
+            // An account that may restore a location may list it too.
+            BackupAction::List if self.access.grants.global.has(Privileges::CREATE) => {
+                (&[Global::SUPER, Global::BACKUP_ADMIN], Privileges::CREATE, None)
+            }
             _ => (&[Global::SUPER, Global::BACKUP_ADMIN], Privileges::SELECT, None),
         };
         self.access.check_global(role)?;

@@ -1,15 +1,19 @@
 //! Statements on the replication job: CHANGE REPLICATION, START, STOP and RESET REPLICA, and its status.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use rutile_catalog::Catalog;
 use rutile_catalog::meta::replica::{self as records, ReplicaAccess};
 use rutile_error::{Error, Result};
+use rutile_executor::bulk::ranges;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{string, uint};
-use rutile_parser::ast::{ReplicaStatement, ShowTarget, SourceOption};
-use rutile_schema::model::InfoSchema;
+use rutile_parser::ast::{ObjectName, ReplicaStatement, ReplicationFilter, ShowTarget, SourceOption};
 use rutile_schema::model::replica::{
-    BinlogPosition, Hold, Password, ReplicaJob, ReplicaState, ReplicaStatus, is_system_database,
+    BinlogPosition, Hold, Password, ReplicaJob, ReplicaState, ReplicaStatus, SourceTable, is_system_database,
 };
+use rutile_schema::model::{InfoSchema, TableInfo, TableKey};
 use rutile_types::{Datum, FieldType};
 
 use super::Caller;
@@ -39,9 +43,8 @@ pub(super) async fn execute(
             })
             .await
         }
-        ReplicaStatement::ChangeFilter(databases) => {
-            change_job(catalog, |job, _, revision| change_filter(stopped_job(job, revision)?, databases))
-                .await
+        ReplicaStatement::ChangeFilter(filters) => {
+            change_job(catalog, |job, _, revision| change_filter(stopped_job(job, revision)?, filters)).await
         }
         ReplicaStatement::Start => {
             let mut was_running = false;
@@ -89,11 +92,30 @@ pub(super) async fn execute(
             })
             .await
         }
+        ReplicaStatement::Recopy(tables) => {
+            change_job(catalog, |job, schema, revision| {
+                let job =
+                    job.as_mut().filter(|job| job.state != ReplicaState::New).ok_or(Error::NotAReplica)?;
+                replica::request_recopy(job, source_tables(tables), schema, revision)
+            })
+            .await
+        }
+        ReplicaStatement::Unpublish(name) => {
+            let table = table_of_job(caller, name)?;
+            let _fence = caller.frame.state.connection.leased_locks.fence_outermost(catalog);
+            let is_unpublished = ranges::unpublish(&table, &caller.frame.locks, ctx, catalog).await?;
+            ctx.effects.add_affected(is_unpublished.into());
+            Ok(())
+        }
+        ReplicaStatement::Publish(name) => ranges::publish(&*table_of_job(caller, name)?, ctx, catalog).await,
         ReplicaStatement::Hold { until } => {
             let until = until.as_deref().map(parse_position).transpose()?;
             replica::set_hold(instance, Some(Hold { until })).await
         }
         ReplicaStatement::Release => replica::set_hold(instance, None).await,
+        ReplicaStatement::CheckSource { identity } => {
+            crate::instance::cutover::check_source(instance, identity).await
+        }
         ReplicaStatement::AllowWrites => {
             if catalog.snapshot().replica_job().is_some_and(|job| job.run().is_some()) {
                 return Err(Error::ReplicaMustStop);
@@ -102,6 +124,16 @@ pub(super) async fn execute(
             Ok(())
         }
     }
+}
+
+/// Returns the table of a statement that only the job itself may run.
+fn table_of_job(caller: &Caller<'_>, name: &ObjectName) -> Result<Arc<TableInfo>> {
+    if !caller.frame.state.connection.is_applier() {
+        return Err(refusal("only the replication job itself can run this statement"));
+    }
+    let db = name.schema.clone().unwrap_or_default();
+    let table = caller.frame.instance().catalog.snapshot().permanent(&db, &name.name).cloned();
+    table.ok_or_else(|| Error::NoSuchTable { db, table: name.name.clone() })
 }
 
 /// Waits until no attempt of the stopped job can change anything.
@@ -154,6 +186,8 @@ fn change_source(
             SourceOption::GtidSet(text) => start = Some(parse_position(&text)?),
             SourceOption::CopyThreads(count) => settings.copy_threads = count.clamp(1, COPY_THREADS_MAX),
             SourceOption::CopyRangeRows(rows) => settings.copy_range_rows = rows,
+            SourceOption::CopyRowsPerSecond(rows) => settings.copy_rows_per_s = Some(rows),
+            SourceOption::AcceptChangedText(is_on) => settings.accept_changed_text = is_on,
             SourceOption::CopyAccounts(is_on) => settings.copies_accounts = is_on,
             SourceOption::IgnoreLowerCaseTableNames(is_on) => settings.ignores_name_case = is_on,
         }
@@ -179,17 +213,35 @@ fn change_source(
     Ok(())
 }
 
-fn change_filter(job: &mut ReplicaJob, databases: &[String]) -> Result<()> {
-    if let Some(name) = databases.iter().find(|name| is_system_database(name)) {
+/// Returns the tables that a statement names, in order and without repetitions.
+fn source_tables(names: &[ObjectName]) -> Vec<SourceTable> {
+    let table = |name: &ObjectName| SourceTable {
+        database: name.schema.clone().unwrap_or_default(),
+        table: name.name.clone(),
+    };
+    names.iter().map(table).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn change_filter(job: &mut ReplicaJob, filters: &[ReplicationFilter]) -> Result<()> {
+    let mut settings = job.settings.clone();
+    for filter in filters {
+        match filter {
+            ReplicationFilter::DoDatabases(databases) => {
+                settings.databases.clone_from(databases);
+                settings.databases.sort_unstable();
+                settings.databases.dedup();
+            }
+            ReplicationFilter::DoTables(tables) => settings.tables.included = source_tables(tables),
+            ReplicationFilter::IgnoreTables(tables) => settings.tables.excluded = source_tables(tables),
+        }
+    }
+    if let Some(name) = settings.databases.iter().find(|name| is_system_database(name)) {
         return Err(refusal(format!("{name} is a system database")));
     }
-    let mut databases = databases.to_vec();
-    databases.sort_unstable();
-    databases.dedup();
-    if job.state != ReplicaState::New && job.settings.databases != databases {
-        return Err(refusal("the job follows other databases; discard it first"));
+    if job.state != ReplicaState::New && job.settings != settings {
+        return Err(refusal("the job follows other databases or tables; discard it first"));
     }
-    job.settings.databases = databases;
+    job.settings = settings;
     Ok(())
 }
 
@@ -204,6 +256,17 @@ fn start(job: &mut ReplicaJob, schema: &InfoSchema, revision: u64) -> Result<()>
                 )));
             }
         }
+    }
+    // A job with a position copies nothing, so it would never publish the table.
+    if job.settings.start.is_some()
+        && let Some((database, table)) = schema
+            .tables_with(TableKey::Unpublished)
+            .find(|(database, _)| job.settings.follows(&database.name, schema))
+    {
+        return Err(refusal(format!(
+            "the copy of {}.{} is incomplete; discard the job, drop the followed databases, and start without a position",
+            database.name, table.name
+        )));
     }
     job.state = ReplicaState::Running { run: revision };
     Ok(())
@@ -261,6 +324,8 @@ fn status_value(status: &ReplicaStatus, title: &str, ty: &FieldType) -> Datum {
     };
     let fatal = status.error().filter(|_| !status.is_running());
     let yes_or_no = |is_yes: bool| string(if is_yes { "Yes" } else { "No" });
+    let table_list =
+        |tables: &[SourceTable]| string(tables.iter().map(ToString::to_string).collect::<Vec<_>>().join(","));
     match title {
         "Replica_IO_State" | "Replica_SQL_Running_State" if status.is_running() => string(status.summary()),
         "Source_Host" => string(host),
@@ -272,6 +337,8 @@ fn status_value(status: &ReplicaStatus, title: &str, ty: &FieldType) -> Datum {
         "Replica_IO_Running" if status.is_running() && report.source.is_none() => string("Connecting"),
         "Replica_IO_Running" | "Replica_SQL_Running" => yes_or_no(status.is_running()),
         "Replicate_Do_DB" => string(settings.databases.join(",")),
+        "Replicate_Do_Table" => table_list(&settings.tables.included),
+        "Replicate_Ignore_Table" => table_list(&settings.tables.excluded),
         "Last_Errno" | "Last_SQL_Errno" => uint(fatal.map_or(0, |_| FATAL_ERROR)),
         "Last_Error" | "Last_SQL_Error" => string(fatal.unwrap_or_default()),
         "Last_IO_Errno" => uint(report.error.as_ref().map_or(0, |_| CONNECTION_ERROR)),
@@ -320,7 +387,9 @@ mod tests {
 
     #[test]
     fn filter_is_fixed_by_the_first_start() {
-        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        let names = |names: &[&str]| {
+            [ReplicationFilter::DoDatabases(names.iter().map(|name| (*name).to_owned()).collect())]
+        };
         let mut job = ReplicaJob::default();
         assert!(change_filter(&mut job, &names(&["mysql"])).is_err());
         change_filter(&mut job, &names(&["a", "b"])).unwrap();

@@ -52,6 +52,9 @@ pub(super) fn set(frame: &Frame, name: &str, ids: &[u64]) -> Result<()> {
     let connections = ids.iter().map(|&id| instance.connection(id).ok_or(Error::NoSuchThread { id }));
     for connection in connections.collect::<Result<Vec<_>>>()? {
         connection.choose_group(Some(name.to_owned()));
+        if let Some(link) = connection.proxy.get() {
+            link.refresh();
+        }
     }
     Ok(())
 }

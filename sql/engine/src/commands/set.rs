@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rutile_auth::SecurityContext;
 use rutile_base::checkpoint::checkpoint;
 use rutile_ddl::stopwords;
 use rutile_error::{Error, Result, Warning, WarningLevel};
@@ -300,16 +301,36 @@ pub(crate) async fn set_transaction(
     Ok(())
 }
 
-/// Checks the value of a variable that names a stopword table. An index reveals the table's words, so the
-/// account must be allowed to read them.
+/// Checks that the account has the privileges for the values that a restored session has assigned.
+pub(crate) fn check_assigned_variables(frame: &Frame) -> Result<()> {
+    let variables = frame.state.variables.read().clone();
+    for (name, value) in variables.assigned() {
+        // USE assigns this one.
+        if name != "character_set_database" {
+            privileges::check_session_variable(frame, name)?;
+        }
+        if stopwords::VARIABLES.contains(&name) {
+            check_stopword_privilege(value.as_str(), &frame.identity.security_context())?;
+        }
+    }
+    Ok(())
+}
+
+/// An index reveals the words of its stopword table, so the account must be allowed to read them.
+fn check_stopword_privilege(name: &str, access: &SecurityContext) -> Result<()> {
+    match name.split_once('/') {
+        Some((database, table)) => access.check_table(rutile_auth::Privileges::SELECT, database, table),
+        None => Ok(()),
+    }
+}
+
+/// Checks the value of a variable that names a stopword table.
 fn check_stopword_table(variable: &str, value: Option<&Datum>, ctx: &StatementContext) -> Result<()> {
     let variable = stopwords::VARIABLES.into_iter().find(|known| known.eq_ignore_ascii_case(variable));
     let Some(variable) = variable else { return Ok(()) };
     let Some(name) = value.and_then(Datum::as_bytes) else { return Ok(()) };
     let name = String::from_utf8_lossy(name);
-    if let Some((database, table)) = name.split_once('/') {
-        ctx.environment.security_context().check_table(rutile_auth::Privileges::SELECT, database, table)?;
-    }
+    check_stopword_privilege(&name, &ctx.environment.security_context())?;
     match stopwords::find_table(&name, ctx) {
         Some(_) => Ok(()),
         None => Err(Error::WrongValueForVariable { name: variable.to_owned(), value: name.into_owned() }),

@@ -17,7 +17,8 @@ const CHARSET_VARIABLES: [&str; 3] =
     ["character_set_client", "character_set_connection", "character_set_results"];
 
 /// The transaction state that was last reported to the client.
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct SessionTracker {
     state: Option<String>,
     characteristics: Option<String>,

@@ -57,16 +57,19 @@ pub(super) async fn end_transaction(
     caller.txn.check_no_xa()?;
     let (chain_default, release_default) = caller.frame.settings().completion;
     let next = caller.txn.open.as_ref().map(OpenTransaction::chained);
+    let chains = end.chain.unwrap_or(chain_default);
+    let releases = end.release.unwrap_or(release_default);
+    caller.frame.statement.is_whole_command &= !chains && !releases;
     if commit {
         commit_open_txn(caller).await?
     } else {
         warn_temporary_tables_not_rolled_back(caller);
         caller.txn.rollback().await?;
     }
-    if end.chain.unwrap_or(chain_default) {
+    if chains {
         caller.txn.open = next;
     }
-    if end.release.unwrap_or(release_default) {
+    if releases {
         caller.frame.state.is_released.store(true, Ordering::Relaxed);
     }
     Ok(())
@@ -89,5 +92,5 @@ pub(super) fn warn_temporary_tables_not_rolled_back(caller: &Caller<'_>) {
 /// Commits the open transaction, if any.
 pub(super) async fn commit_open_txn(caller: &mut Caller<'_>) -> Result<()> {
     caller.txn.check_no_xa()?;
-    caller.runner().commit_open().await
+    caller.runner().commit_open(None).await
 }

@@ -116,6 +116,9 @@ async fn xa_prepare(caller: &mut Caller<'_>, xid: &Xid) -> Result<()> {
             timeout_ms,
         )
         .await;
+    if let Some(txn) = open.started_transaction().filter(|_| result.is_ok()) {
+        caller.frame.state.connection.record_commit(txn, true);
+    }
     match result {
         Ok(_) if branch.detaches => {}
         Ok(prepared) => {

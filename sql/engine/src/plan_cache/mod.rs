@@ -222,7 +222,7 @@ impl Entry {
 
     fn change_credit(&self, change: impl Fn(u32) -> Option<u32>) -> bool {
         let bounded = |credit| change(credit).map(|credit| credit.min(CREDIT_MAX));
-        self.credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, bounded).is_ok()
+        self.credit.try_update(Ordering::Relaxed, Ordering::Relaxed, bounded).is_ok()
     }
 }
 

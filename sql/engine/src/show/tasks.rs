@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rutile_backup::task::BackupTask;
-use rutile_backup::{BackupSummary, format_utc, format_utc_ms};
+use rutile_backup::{BackupSummary, ListedItem, format_utc, format_utc_ms};
 use rutile_client::clock;
 use rutile_cluster::background_task::BackgroundTask;
 use rutile_error::Result;
@@ -96,6 +96,28 @@ pub fn backup_result(summary: &BackupSummary, elapsed: Duration) -> Result<Outpu
     ];
     ShowResult::empty("Place:text As_of_UTC:32 Tables:n Bytes:n Checksum:16 Seconds:16")
         .with_rows(vec![row])
+        .output()
+}
+
+/// Builds the result of BACKUP LIST.
+///
+/// # Errors
+///
+/// Fails if the rows cannot be converted to the column types.
+pub fn backup_list(items: Vec<ListedItem>) -> Result<Output> {
+    let row = |item: ListedItem| {
+        let (from_ms, until_ms) = item.period_ms.unzip();
+        vec![
+            string(item.kind),
+            opt_string(item.name),
+            from_ms.map_or(Datum::Null, time),
+            until_ms.map_or(Datum::Null, time),
+            item.bytes.map_or(Datum::Null, uint),
+            opt_string(item.details),
+        ]
+    };
+    ShowResult::empty("Kind:16 Name:text From_UTC:32 Until_UTC:32 Bytes:n Details:text")
+        .with_rows(items.into_iter().map(row).collect())
         .output()
 }
 

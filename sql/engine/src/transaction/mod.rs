@@ -7,9 +7,10 @@ pub(crate) mod xa;
 use std::sync::Arc;
 
 use rutile_base::{MemoryTracker, Reservation};
-use rutile_client::{Client, ReadFrom, Savepoint, SpillConfig, Transaction, TxnMode, TxnOptions};
+use rutile_client::{Client, CommitGate, ReadFrom, Savepoint, SpillConfig, Transaction, TxnMode, TxnOptions};
 use rutile_expr::EvalContext;
 use rutile_proto::ids::Timestamp;
+use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
@@ -167,7 +168,7 @@ impl TransactionState {
 }
 
 /// The kinds of work that a transaction has done so far.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionActivity {
     pub read: bool,
     pub wrote: bool,
@@ -236,9 +237,54 @@ pub struct OpenTransaction {
     pub changed_temporary: (bool, bool),
     /// Statements that start an equivalent transaction, if the client tracks them.
     characteristics: String,
+    /// Whether this stands in for a transaction that the session had on another server.
+    is_lost: bool,
+}
+
+/// What another server needs to know of a session's transaction.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SavedTransaction {
+    /// Whether the client knows of the transaction. Otherwise it has not begun, and nothing is lost with it.
+    is_visible: bool,
+    is_optimistic: bool,
+    isolation: IsolationLevel,
+    is_read_only: bool,
+    is_explicit: bool,
+    activity: TransactionActivity,
+    characteristics: String,
 }
 
 impl OpenTransaction {
+    pub(crate) fn save(&self) -> SavedTransaction {
+        SavedTransaction {
+            is_visible: self.is_visible(),
+            is_optimistic: !self.is_pessimistic(),
+            isolation: self.isolation,
+            is_read_only: self.read_only,
+            is_explicit: self.explicit,
+            activity: self.activity,
+            characteristics: self.characteristics.clone(),
+        }
+    }
+
+    /// Creates an empty transaction that looks like the saved one to the client. If that had begun, it is lost.
+    pub(crate) fn restore(saved: SavedTransaction, settings: &SessionSettings) -> OpenTransaction {
+        let open =
+            OpenTransaction::new(saved.is_optimistic, saved.isolation, saved.is_read_only, saved.is_explicit);
+        OpenTransaction {
+            activity: saved.activity,
+            characteristics: saved.characteristics,
+            is_lost: saved.is_visible,
+            ..open.read_from(settings.read_from)
+        }
+    }
+
+    /// Returns whether the transaction was left behind on another server. It can only be rolled back.
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
     /// Creates a transaction without contacting the cluster.
     pub fn new(
         optimistic: bool,
@@ -271,6 +317,7 @@ impl OpenTransaction {
             has_consistent_snapshot: false,
             changed_temporary: (false, false),
             characteristics: String::new(),
+            is_lost: false,
         }
     }
 
@@ -521,7 +568,8 @@ impl OpenTransaction {
 
     /// Returns whether the in-transaction status flag is reported to the client.
     pub fn is_visible(&self) -> bool {
-        self.scope != TransactionScope::Statement && (self.explicit || self.cell.get().is_some())
+        self.scope != TransactionScope::Statement
+            && (self.explicit || self.is_lost || self.cell.get().is_some())
     }
 
     /// Returns whether the transaction was started with BEGIN rather than by autocommit being off.
@@ -699,16 +747,18 @@ impl OpenTransaction {
         &self.changes
     }
 
-    /// Commits the transaction.
+    /// Commits the transaction. Returns the commit timestamp, unless it has written nothing.
     ///
     /// # Errors
     ///
     /// Fails on a write conflict, a duplicate key or a failed schema check, or if the result is undetermined.
-    pub async fn commit(&self, gate: Option<Arc<SchemaGate>>) -> rutile_client::Result<()> {
-        if let Some(txn) = self.cell.get() {
-            txn.commit_with_gate(gate.map(|gate| gate as _)).await?;
-        }
-        Ok(())
+    pub async fn commit(
+        &self,
+        gate: Option<Arc<dyn CommitGate>>,
+    ) -> rutile_client::Result<Option<Timestamp>> {
+        assert!(!self.is_lost, "the loss of a transaction is reported before anything could commit it");
+        let Some(txn) = self.cell.get() else { return Ok(None) };
+        txn.commit_with_gate(gate).await
     }
 
     /// Rolls back the transaction without consuming it.

@@ -9,6 +9,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::CommandPri;
 use tokio::sync::mpsc;
 
+use super::ranges::Journal;
 use super::sort::{Chunk, MergeIterator, SortedSource};
 use super::{Priority, run_in_background, spill, try_buffer};
 use crate::context::StatementContext;
@@ -54,11 +55,12 @@ pub fn ingest(
     Box::pin(async move {
         let file_bytes =
             merge.bytes().map_or(FILE_BYTES, |total| (total / FILES_MIN).clamp(FILE_BYTES_MIN, FILE_BYTES));
-        ingest_all(move || merge.next(), file_bytes, ts, Priority::Background, ctx).await
+        ingest_all(move || merge.next(), file_bytes, ts, Priority::Background, None, ctx).await
     })
 }
 
-/// Ingests the pairs returned by `next`, which must be in ascending key order. See [`ingest`].
+/// Ingests the pairs returned by `next`, which must be in ascending key order. See [`ingest`]. With a
+/// `journal`, the keys of each file are added to it first.
 ///
 /// # Errors
 ///
@@ -68,6 +70,7 @@ pub async fn ingest_all(
     file_bytes: usize,
     ts: Timestamp,
     priority: Priority,
+    journal: Option<&Journal>,
     ctx: &StatementContext,
 ) -> Result<IngestOutcome> {
     let (files, receiver) = mpsc::channel(1);
@@ -103,7 +106,7 @@ pub async fn ingest_all(
         }
     });
     let merge_task = tokio::spawn(cpu::inherit(merge));
-    let sent = send(receiver, ts, priority, ctx).await;
+    let sent = send(receiver, ts, priority, journal, ctx).await;
     match merge_task.await.map_err(|e| Error::internal(e.to_string()))?? {
         (_, Some(pair)) => Ok(IngestOutcome::Duplicate(pair)),
         (pairs, None) => sent.map(|()| IngestOutcome::Ingested(pairs)),
@@ -114,6 +117,7 @@ async fn send(
     mut files: mpsc::Receiver<Vec<KvPair>>,
     ts: Timestamp,
     pace: Priority,
+    journal: Option<&Journal>,
     ctx: &StatementContext,
 ) -> Result<()> {
     let priority = match pace {
@@ -127,7 +131,12 @@ async fn send(
             pairs = files.recv(), if !at_end && sending.len() < FILES_IN_FLIGHT_MAX => match pairs {
                 Some(pairs) => {
                     ctx.check_cancelled()?;
-                    sending.push(ctx.client.ingest(ts, pairs, priority));
+                    sending.push(async move {
+                        if let Some(journal) = journal {
+                            journal.add(&pairs).await?;
+                        }
+                        Ok::<_, Error>(ctx.client.ingest(ts, pairs, priority).await?)
+                    });
                 }
                 None => at_end = true,
             },

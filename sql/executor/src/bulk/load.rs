@@ -3,7 +3,7 @@
 //! Rows arrive validated and converted, in statement order, and the transaction holds the locks on their
 //! parents. Their row and index pairs are sorted and ingested as SST files into a staging table with an
 //! unpublished ID (see `publish`), which then replaces the table's ID. A table that is still being created,
-//! and is invisible to other sessions, is filled directly.
+//! or that is loaded in `ranges`, is invisible to other sessions, and is filled directly.
 //!
 //! Until ingestion, each value carries its row number as a suffix. This distinguishes rows with the same
 //! unique key (see `duplicates`) and allows all pairs of a skipped row to be dropped.
@@ -16,7 +16,10 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::{Reservation, cpu};
 use rutile_catalog::Catalog;
+use rutile_catalog::meta::replica::{ReplicaAccess, ReplicaFence};
+use rutile_catalog::service::leased_locks::session_replica_access;
 use rutile_client::{KvPair, ScanOptions, Snapshot, Transaction, TxnScanner};
+use rutile_cluster::metadata_lock::LockOwner;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_proto::codec;
@@ -30,6 +33,7 @@ use tokio::task::JoinHandle;
 
 use super::duplicates::{Duplicates, RowNumbers};
 use super::ingest::{FILE_BYTES, IngestOutcome, ingest_all};
+use super::ranges::Journal;
 use super::sort::{Chunk, ChunkBuilder, MergeIterator, SortedSource};
 use super::{Priority, duplicates, publish, spill, try_buffer};
 use crate::context::StatementContext;
@@ -58,8 +62,41 @@ pub enum OnDuplicate {
     Skip,
 }
 
-/// A bulk load of one statement's rows into an empty table.
+/// The table that receives the pairs.
+enum Destination {
+    /// A staging table, which replaces the statement's table at the end.
+    Staging(Arc<LockOwner>),
+    /// The table that the statement is creating.
+    Created,
+    /// An unpublished table, of which the statement loads one range in this epoch of the replication job.
+    Unpublished(Arc<ReplicaFence>),
+}
+
+impl Destination {
+    /// Returns `None` if the table or the transaction is not eligible.
+    fn choose(table: &TableInfo, ctx: &StatementContext, catalog: &Catalog) -> Option<Destination> {
+        if table.is_unpublished {
+            let Some(ReplicaAccess::Apply(fence)) = session_replica_access() else { return None };
+            return Some(Destination::Unpublished(fence));
+        }
+        if ctx.txn.is_explicit() {
+            return None;
+        }
+        let is_being_created = catalog.snapshot().table_by_id(table.id).is_some_and(|(_, current)| {
+            current
+                .change
+                .is_some_and(|change| change.creates && change.server == catalog.membership().server_id())
+        });
+        if is_being_created {
+            return (!publish::has_parents(table, ctx)).then_some(Destination::Created);
+        }
+        Some(Destination::Staging(Arc::clone(ctx.locks.as_ref()?.owner())))
+    }
+}
+
+/// A bulk load of one statement's rows.
 pub struct BulkLoad {
+    destination: Destination,
     ctx: Arc<StatementContext>,
     catalog: Arc<Catalog>,
     encoder: Arc<Encoder>,
@@ -148,18 +185,14 @@ impl BulkLoad {
         eval: &EvalContext,
         ctx: &Arc<StatementContext>,
     ) -> Result<Option<BulkLoad>> {
-        let Some(catalog) = ctx.catalog.clone().filter(|_| is_eligible(table, ctx)) else { return Ok(None) };
-        let is_being_created = catalog.snapshot().table_by_id(table.id).is_some_and(|(_, current)| {
-            current
-                .change
-                .is_some_and(|change| change.creates && change.server == catalog.membership().server_id())
-        });
-        if is_being_created && publish::has_parents(table, ctx) {
+        let Some(catalog) = ctx.catalog.clone().filter(|_| can_be_loaded(table, ctx)) else {
             return Ok(None);
-        }
+        };
+        let Some(destination) = Destination::choose(table, ctx, &catalog) else { return Ok(None) };
+        let is_staged = matches!(destination, Destination::Staging(_));
         let empty_at = ctx.client.timestamp().await?;
         let gc_guard = ctx.client.snapshot(empty_at);
-        if !is_being_created && !publish::is_empty(table, &gc_guard).await? {
+        if is_staged && !publish::is_empty(table, &gc_guard).await? {
             return Ok(None);
         }
         if publish::has_parents(table, ctx) && ctx.txn.is_first_attempt() {
@@ -169,16 +202,16 @@ impl BulkLoad {
                 detail: "a bulk load locks the parents of its rows".to_owned(),
             });
         }
-        let target = if is_being_created {
-            Arc::clone(table)
-        } else {
+        let target = if is_staged {
             Arc::new(publish::create_staging_table(table, &catalog).await?)
+        } else {
+            Arc::clone(table)
         };
         crate::regions::pre_split(&target, Some(&**table), ctx).await;
-        let target = Arc::clone(&target);
         let eval = Arc::new(eval.for_folding());
         let encoder = Arc::new(Encoder { target, eval, ctx: Arc::clone(ctx), table: Arc::clone(table) });
         let mut load = BulkLoad {
+            destination,
             ctx: Arc::clone(ctx),
             catalog,
             key_spaces: encoder.spaces(),
@@ -192,7 +225,8 @@ impl BulkLoad {
             rows: 0,
             started_at: Instant::now(),
         };
-        if let Some(txn) = ctx.txn.active_transaction() {
+        // A range is a bulk load from its first row.
+        if let Some(txn) = ctx.txn.active_transaction().filter(|_| !table.is_unpublished) {
             load.take_over(txn, empty_at).await?;
         }
         Ok(Some(load))
@@ -281,23 +315,31 @@ impl BulkLoad {
         self.ctx.check_past_intact().await?;
         let skipped = self.resolve_duplicates(on_duplicate).await?;
         let count = skipped.count();
-        let is_staged = self.encoder.target.id != self.table.id;
-        if !is_staged {
+        if let Destination::Created = self.destination {
             // The statement can be retried only while the table is still empty.
             publish::end_transaction(&self.ctx).await?;
         }
         let ts = self.ctx.client.ingest_timestamp().await?;
         let snapshot = self.ctx.client.snapshot(ts);
+        let journal = match &self.destination {
+            Destination::Unpublished(fence) => {
+                Some(Journal::new(&self.table, ts, Arc::clone(fence), self.ctx.client.clone()))
+            }
+            Destination::Staging(_) | Destination::Created => None,
+        };
         let skipped = Arc::new(skipped);
         let spaces = std::mem::take(&mut self.key_spaces);
-        let ingestions: Vec<_> =
-            spaces.into_iter().map(|space| space.ingest(Arc::clone(&skipped), ts, &self.ctx)).collect();
+        let ingest = |space: KeySpace| space.ingest(Arc::clone(&skipped), ts, journal.as_ref(), &self.ctx);
+        let ingestions: Vec<_> = spaces.into_iter().map(ingest).collect();
         futures::stream::iter(ingestions).buffer_unordered(PARALLEL_KEY_SPACES).try_collect::<()>().await?;
         self.reservation.force_resize(0);
+        if let Some(journal) = &journal {
+            journal.finish().await?;
+        }
         let target = &self.encoder.target;
-        if is_staged {
+        if let Destination::Staging(locks) = &self.destination {
             let timeout = PUBLISH_TIMEOUT_MIN.max(self.started_at.elapsed() / 10);
-            if !publish::replace(&self.table, target, timeout, &self.ctx, &self.catalog).await? {
+            if !publish::replace(&self.table, target, timeout, locks, &self.ctx, &self.catalog).await? {
                 return Ok(LoadOutcome::Fallback(StagedRows::new(target, &self.encoder.eval, snapshot)));
             }
         }
@@ -338,10 +380,9 @@ impl BulkLoad {
     }
 }
 
-fn is_eligible(table: &TableInfo, ctx: &StatementContext) -> bool {
-    let txn = &ctx.txn;
+/// Returns whether the stores and the table's definition allow a bulk load.
+pub(super) fn can_be_loaded(table: &TableInfo, ctx: &StatementContext) -> bool {
     !ctx.client.is_on_tikv()
-        && !txn.is_explicit()
         && table.kind == TableKind::Base
         && !table.id.is_temporary()
         && table.change.is_none()
@@ -387,7 +428,13 @@ impl KeySpace {
     }
 
     /// Ingests the pairs as committed at `ts`, except those of the `skipped` rows.
-    async fn ingest(self, skipped: Arc<RowNumbers>, ts: Timestamp, ctx: &StatementContext) -> Result<()> {
+    async fn ingest(
+        self,
+        skipped: Arc<RowNumbers>,
+        ts: Timestamp,
+        journal: Option<&Journal>,
+        ctx: &StatementContext,
+    ) -> Result<()> {
         let mut merge = MergeIterator::new(self.sorted, self.prefix_len)?;
         let next = move || {
             while let Some(pair) = merge.next()? {
@@ -398,7 +445,7 @@ impl KeySpace {
             }
             Ok(None)
         };
-        match ingest_all(next, FILE_BYTES, ts, Priority::Foreground, ctx).await? {
+        match ingest_all(next, FILE_BYTES, ts, Priority::Foreground, journal, ctx).await? {
             IngestOutcome::Ingested(_) => Ok(()),
             IngestOutcome::Duplicate(_) => Err(Error::internal("duplicate key in bulk load")),
         }

@@ -5,6 +5,7 @@ mod duplicates;
 pub mod ingest;
 pub mod load;
 mod publish;
+pub mod ranges;
 pub mod sort;
 
 use rutile_base::{MemoryTracker, Reservation, background, cpu};

@@ -4,6 +4,7 @@
 //! Until then, the staging data is registered as garbage, because the loader may fail or crash at any time.
 //! GC does not delete it while a snapshot older than the registration is held.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rutile_client::{ScanOptions, Snapshot};
@@ -11,7 +12,7 @@ use rutile_client::{ScanOptions, Snapshot};
 use crate::context::StatementContext;
 use rutile_catalog::Catalog;
 use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
-use rutile_cluster::metadata_lock::{LockSet, LockWait, Precedence};
+use rutile_cluster::metadata_lock::{LockOwner, LockSet, LockWait, Precedence};
 use rutile_error::{Error, Result};
 use rutile_schema::model::lock::{LockMode, LockRequest};
 use rutile_schema::model::{CatalogChange, DatabaseInfo, InfoSchema, LoggedStatement, TableInfo};
@@ -70,10 +71,11 @@ pub async fn replace(
     table: &TableInfo,
     staging: &TableInfo,
     timeout: Duration,
+    locks: &Arc<LockOwner>,
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<bool> {
-    let Some(lock) = lock_exclusively(table, timeout, ctx, catalog).await? else { return Ok(false) };
+    let Some(lock) = lock_exclusively(table, timeout, locks, ctx, catalog).await? else { return Ok(false) };
     if !is_empty(table, &ctx.client.snapshot(ctx.client.timestamp().await?)).await? {
         return Ok(false);
     }
@@ -93,7 +95,7 @@ pub async fn replace(
         changes.extend(table.physical_ids().into_iter().map(CatalogChange::DropData));
         changes.extend(staging.physical_ids().into_iter().map(CatalogChange::KeepData));
         // The binary log has not seen the ingested rows. The catalog drops this request if the log is off.
-        if ctx.settings.log_bin {
+        if ctx.settings.log_bin && !staging.is_unpublished {
             let rows = LoggedStatement { contents: vec![staging.id], ..LoggedStatement::default() };
             changes.push(CatalogChange::Log(Box::new(rows)));
         }
@@ -114,10 +116,10 @@ fn database_if_unchanged<'a>(table: &TableInfo, schema: &'a InfoSchema) -> Optio
 async fn lock_exclusively(
     table: &TableInfo,
     timeout: Duration,
+    locks: &Arc<LockOwner>,
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<Option<LockSet>> {
-    let Some(statement_locks) = &ctx.locks else { return Ok(None) };
     let deadline = Instant::now() + timeout;
     loop {
         let schema = catalog.snapshot();
@@ -125,7 +127,7 @@ async fn lock_exclusively(
         let request =
             LockRequest::table(schema.name_case(), &database.name, &table.name, LockMode::Exclusive);
         let wait = LockWait { timeout: LOCK_WAIT_MAX, precedence: Precedence::Lowest, ..ctx.lock_wait() };
-        let lock = statement_locks.owner().new_set();
+        let lock = locks.new_set();
         match lock.acquire(&[request], wait).await {
             Ok(()) => return Ok(database_if_unchanged(table, &catalog.snapshot()).map(|_| lock)),
             Err(Error::LockWaitTimeout) if Instant::now() < deadline => drop(lock),
@@ -143,6 +145,7 @@ async fn lock_exclusively(
 ///
 /// Returns `LockLost` if a store has lost a lock, or a storage error.
 pub async fn end_transaction(ctx: &StatementContext) -> Result<()> {
+    ctx.environment.permit_effects().await?;
     if let Some(txn) = ctx.txn.active_transaction() {
         Box::pin(txn.commit()).await?;
     }

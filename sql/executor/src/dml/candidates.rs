@@ -21,7 +21,7 @@ use crate::operator::ExecContext;
 pub struct Candidate {
     pub row: Row,
     /// The handle for each target; `None` if an outer join found no match or the row was already returned.
-    pub handles: SmallVec<[Option<Handle>; 1]>,
+    pub handles: SmallVec<Option<Handle>, 1>,
     /// The stored value of the row, if `row` may have placeholders for cells of it.
     pub stored_row: Option<Bytes>,
 }

@@ -23,7 +23,7 @@ use rutile_types::{Datum, FieldType};
 use crate::context::{Output, StatementContext};
 use crate::operator::ExecContext;
 use crate::operator::subquery::subquery_value;
-use crate::writer::is_row_error;
+use crate::writer::{is_row_error, is_unchanged};
 
 /// Returns the outcome of a statement with this result. Before it reports a row's error, it takes the
 /// deferred locks of the earlier rows, because InnoDB would have waited for these locks first.
@@ -128,7 +128,7 @@ async fn before_update(
     if !triggers::exist_before(table, TriggerEvent::Update) {
         return Ok(Vec::new());
     }
-    if old != new {
+    if !is_unchanged(old, new) {
         for (offset, column) in table
             .columns
             .iter()

@@ -21,8 +21,8 @@ use crate::dml;
 use crate::dml::triggers;
 use crate::operator::ExecContext;
 use crate::operator::scan::point_get::{self, Guess};
-use crate::writer::TableWriter;
 use crate::writer::cascade::RowChange;
+use crate::writer::{TableWriter, is_unchanged};
 
 /// New rows are charged to the memory quota in steps of at least this size.
 const CHARGE_BYTES_MIN: usize = 1 << 20;
@@ -236,7 +236,7 @@ async fn update_chunk(
                     row_ctx,
                 ))
                 .await?;
-                if old == new {
+                if is_unchanged(old, new) {
                     Box::pin(triggers::after(&ctx.statement, &target.table, TriggerEvent::Update, old, old))
                         .await?;
                 }
@@ -349,7 +349,7 @@ fn build_change(
     row_ctx: RowContext,
 ) -> Result<Option<RowChange>> {
     let target = &plan.targets[target_index];
-    if dml::target_row(target, row) == dml::target_row(target, changed) {
+    if is_unchanged(dml::target_row(target, row), dml::target_row(target, changed)) {
         return Ok(None);
     }
     let is_only_use = plan.checks.is_empty() && plan.targets.len() == 1 && target.first_column == 0;
@@ -392,7 +392,7 @@ fn rebase(
         // A trigger may have changed the column.
         if !assigned(offset)
             && !column.on_update_now
-            && (column.generated.is_some() || change.new[offset] == change.old[offset])
+            && (column.generated.is_some() || change.new[offset].is_identical(&change.old[offset]))
         {
             change.new[offset] = current[offset].clone();
         }

@@ -17,6 +17,8 @@ pub enum BackupAction {
     Create(BackupKind),
     /// `BACKUP STOP url`
     Stop,
+    /// `BACKUP LIST url [ENCRYPTION_PASSWORD = text]`
+    List,
     /// `… [AS name] FROM url [AS OF TIMESTAMP time]`
     Restore {
         renamed: Option<ObjectName>,
@@ -67,6 +69,8 @@ pub struct BackupOptions {
     pub without_log: bool,
     /// `IGNORE_LOWER_CASE_TABLE_NAMES`: restore although the backup's setting differs from the cluster's.
     pub ignores_name_case: bool,
+    /// `KEEP_EVENTS_ENABLED`: let the restored events run, although the backup is of another cluster.
+    pub keeps_events_enabled: bool,
     /// `DATES_AS_TEXT`: export DATE, DATETIME and TIMESTAMP columns as text.
     pub dates_as_text: bool,
 }

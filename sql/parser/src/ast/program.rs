@@ -312,3 +312,19 @@ pub struct GetDiagnostics {
     /// The variables with the upper-case names of the items that they receive.
     pub items: Vec<(AssignmentTarget, &'static str)>,
 }
+
+/// The condition information items that SIGNAL can set.
+pub const CONDITION_ITEMS: &[&str] = &[
+    "CLASS_ORIGIN",
+    "SUBCLASS_ORIGIN",
+    "CONSTRAINT_CATALOG",
+    "CONSTRAINT_SCHEMA",
+    "CONSTRAINT_NAME",
+    "CATALOG_NAME",
+    "SCHEMA_NAME",
+    "TABLE_NAME",
+    "COLUMN_NAME",
+    "CURSOR_NAME",
+    "MESSAGE_TEXT",
+    "MYSQL_ERRNO",
+];

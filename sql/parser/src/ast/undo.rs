@@ -7,8 +7,8 @@ use super::{Expr, ObjectName};
 pub enum Undo {
     /// `SHOW TRANSACTIONS FOR TABLE table [SINCE time] [LIMIT n]`
     List { table: ObjectName, since: Option<Expr>, limit: Option<u64> },
-    /// `FLASHBACK TRANSACTION id DRY RUN [LIMIT n]`
-    Preview { id: u64, limit: Option<u64> },
-    /// `FLASHBACK TRANSACTION id`
-    Apply { id: u64 },
+    /// `FLASHBACK TRANSACTION id [SKIP CONFLICTS] DRY RUN [LIMIT n]`
+    Preview { id: u64, skips_conflicts: bool, limit: Option<u64> },
+    /// `FLASHBACK TRANSACTION id [SKIP CONFLICTS]`
+    Apply { id: u64, skips_conflicts: bool },
 }

@@ -662,7 +662,7 @@ impl<'a> Parser<'a> {
         let digits = if token.kind == Tok::HexStr { &bytes[2..bytes.len() - 1] } else { &bytes[2..] };
         let value = |digit: u8| (digit as char).to_digit(16).unwrap_or(0) as u8;
         let (odd, even) = digits.split_at(digits.len() % 2);
-        let pairs = even.chunks_exact(2).map(|pair| value(pair[0]) << 4 | value(pair[1]));
+        let pairs = even.as_chunks::<2>().0.iter().map(|pair| value(pair[0]) << 4 | value(pair[1]));
         odd.iter().map(|&digit| value(digit)).chain(pairs).collect()
     }
 

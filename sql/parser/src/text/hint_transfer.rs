@@ -4,6 +4,7 @@
 //! The hints are `/*+ … */`, `USE | FORCE | IGNORE INDEX (…)` and `SELECT STRAIGHT_JOIN`.
 
 use super::editor::TokenEditor;
+use crate::Digest;
 use crate::lexer::Tok;
 use crate::options::ParseOptions;
 
@@ -53,6 +54,11 @@ fn hint_end(sql: &TokenEditor, at: usize) -> Option<usize> {
 /// Returns the text with its hints removed.
 pub fn without_hints(sql: &[u8], options: ParseOptions) -> Vec<u8> {
     with_hints_of(b"", sql, options)
+}
+
+/// Returns the digest used to match bindings: the digest of the statement without its hints.
+pub fn plain_digest(sql: impl AsRef<[u8]>, options: ParseOptions) -> [u8; 32] {
+    Digest::new(&without_hints(sql.as_ref(), options), options).hash()
 }
 
 /// Returns `sql` with its own hints replaced by those of `hinted`.

@@ -215,6 +215,7 @@ mod tests {
             "ALTER USER 'identified'@'h' IDENTIFIED BY {} REPLACE {}, b IDENTIFIED WITH 'p' AS {} COMMENT 'c'",
             "SET PASSWORD FOR 'a' = {} REPLACE {}",
             "CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = {}, SOURCE_HOST = 'h'",
+            "BACKUP LIST 'file:///b' ENCRYPTION_PASSWORD = {}",
             "/* marker */ RESTORE DATABASE d FROM 'file:///b' /*!50000 ENCRYPTION_PASSWORD {} */",
             "CREATE TABLE t (password TEXT COMMENT 'c') PASSWORD = {}",
             "BEGIN DO 'a'; SET PASSWORD = {}; END",

@@ -16,6 +16,11 @@ use crate::source::Source;
 
 /// Time for which a cursor waits for an event. An idle source sends a heartbeat every second.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The offset of the first event in a file.
+const FIRST_OFFSET: u64 = 4;
+const CHECKSUM_BYTES: usize = 4;
+/// The fewest digits in the extension of a file's name.
+const EXTENSION_DIGITS_MIN: usize = 6;
 
 /// The meaning of the source's heartbeats for a cursor. They are never returned as events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +90,11 @@ impl Cursor {
         BinlogPosition::File(self.tracker.file.clone(), self.tracker.offset)
     }
 
+    /// Returns the last file position that the cursor is known to have passed. The log can be opened there.
+    pub fn passed(&self) -> BinlogPosition {
+        BinlogPosition::File(self.tracker.file.clone(), self.tracker.known_offset.max(FIRST_OFFSET))
+    }
+
     /// Receives an event, or a heartbeat if heartbeats count.
     async fn receive(&mut self) -> Result<Event, CursorError> {
         let deadline = Instant::now() + SILENCE_MAX;
@@ -109,6 +119,14 @@ fn is_heartbeat(event: &Event) -> bool {
     kind::HEARTBEATS.contains(&event.header().event_type_raw())
 }
 
+/// Returns the file that the first event of a stream names. A checksum may or may not follow the name there.
+fn first_file(name: &[u8]) -> String {
+    let shortened = &name[..name.len().saturating_sub(CHECKSUM_BYTES)];
+    let extension = shortened.rsplit(|byte| *byte == b'.').next().unwrap_or_default();
+    let is_whole = extension.len() >= EXTENSION_DIGITS_MIN && extension.iter().all(u8::is_ascii_digit);
+    String::from_utf8_lossy(if is_whole { shortened } else { name }).into_owned()
+}
+
 /// The role of an event in the structure of the log.
 enum Landmark {
     Format,
@@ -124,7 +142,7 @@ enum Landmark {
 /// A cursor's place in the files of the log.
 #[derive(Default)]
 struct Tracker {
-    /// The file of the last event. After a start at a GTID position, it is empty until the first rotation.
+    /// The file of the last event. After a start at a GTID position, the first event tells it.
     file: String,
     /// The offset at which the last event ends, or 0 if that event has none.
     offset: u64,
@@ -153,6 +171,10 @@ impl Tracker {
             kind::ROTATE if self.has_format => {
                 let rotate: RotateEvent<'_> = event.read_event()?;
                 Landmark::Rotation(rotate.name().into_owned(), rotate.position())
+            }
+            kind::ROTATE if self.file.is_empty() => {
+                let rotate: RotateEvent<'_> = event.read_event()?;
+                Landmark::Rotation(first_file(rotate.name_raw()), rotate.position())
             }
             kind::TRANSACTION_PAYLOAD => Landmark::Payload,
             kind::XID | kind::XA_PREPARE => Landmark::Boundary,
@@ -212,6 +234,13 @@ mod tests {
         assert!(!tracker.has_passed(&at("log.2", 120)));
         tracker.advance(Landmark::Other, 120);
         assert!(tracker.has_passed(&at("log.2", 120)));
+    }
+
+    #[test]
+    fn first_file_is_named_with_or_without_a_checksum() {
+        for name in [&b"log.000012"[..], b"log.0000121234", b"log.000012.\xff.0"] {
+            assert_eq!(first_file(name), "log.000012");
+        }
     }
 
     #[test]

@@ -3,6 +3,8 @@
 pub mod cursor;
 pub mod rows;
 pub mod statement;
+pub mod status;
+pub mod uses;
 
 use mysql_async::binlog::events::Event;
 

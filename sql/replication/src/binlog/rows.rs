@@ -5,14 +5,18 @@ use std::sync::Arc;
 
 use mysql_async::Value;
 use mysql_async::binlog::events::{RowsEventData, TableMapEvent};
-use mysql_async::binlog::jsonb::{JsonContainer, JsonDom, JsonNumber, JsonScalar};
+use mysql_async::binlog::jsonb;
 use mysql_async::binlog::value::BinlogValue;
 use mysql_async::consts::ColumnType;
 use mysql_common::io::ParseBuf;
 use rutile_mariadb::PluginType;
 use rutile_transfer::remote::literal;
+use rutile_types::Charset;
+use rutile_types::json::typed;
 
 use crate::schema::{Column, Table};
+use crate::scope::Scope;
+use crate::values::{Refusal, change_text, checked_charset, json, text};
 
 /// The literal of each of a table's stored columns.
 pub type Image = Vec<String>;
@@ -25,6 +29,8 @@ struct Field {
     column: Option<usize>,
     is_unsigned: bool,
     plugin: Option<PluginType>,
+    /// See [`checked_charset`].
+    charset: Option<Charset>,
 }
 
 /// Decodes the events that follow one table map. MariaDB's do not mark unsigned columns, so the library's
@@ -32,10 +38,16 @@ struct Field {
 pub struct RowDecoder {
     pub table: Arc<Table>,
     fields: Vec<Field>,
+    accepts_changed_text: bool,
 }
 
 impl RowDecoder {
-    pub fn new(table: Arc<Table>, map: &TableMapEvent<'_>, is_mariadb: bool) -> io::Result<RowDecoder> {
+    pub fn new(
+        table: Arc<Table>,
+        map: &TableMapEvent<'_>,
+        is_mariadb: bool,
+        scope: &Scope,
+    ) -> io::Result<RowDecoder> {
         let mut fields = Vec::new();
         for ordinal in 0..map.columns_count() as usize {
             let ty = map.get_column_type(ordinal).ok().flatten();
@@ -55,12 +67,13 @@ impl RowDecoder {
                 column: index,
                 is_unsigned: column.is_some_and(is_unsigned),
                 plugin,
+                charset: column.and_then(checked_charset),
             });
         }
         if table.columns.iter().any(|column| column.ordinal >= fields.len()) {
             return Err(io::Error::other("the table has more columns here than on the source"));
         }
-        Ok(RowDecoder { table, fields })
+        Ok(RowDecoder { table, fields, accepts_changed_text: scope.accepts_changed_text })
     }
 
     /// Returns the images of each row before and after its change.
@@ -77,16 +90,24 @@ impl RowDecoder {
         let mut data = ParseBuf(event.rows_data());
         let mut rows = Vec::new();
         while !data.is_empty() {
-            let old = before.as_ref().map(|present| self.image(&mut data, present)).transpose()?;
-            let new = after.as_ref().map(|present| self.image(&mut data, present)).transpose()?;
+            // An old image is not stored, so the change that corrects a refused value can be applied.
+            let old = before.as_ref().map(|present| self.image(&mut data, present, true)).transpose()?;
+            let accepts = self.accepts_changed_text;
+            let new = after.as_ref().map(|present| self.image(&mut data, present, accepts)).transpose()?;
             rows.push((old, new));
         }
         Ok(rows)
     }
 
-    fn image<'a>(&'a self, data: &mut ParseBuf<'a>, present: &[usize]) -> io::Result<Image> {
+    fn image<'a>(
+        &'a self,
+        data: &mut ParseBuf<'a>,
+        present: &[usize],
+        accepts_changed_text: bool,
+    ) -> io::Result<Image> {
         let nulls: &[u8] = data.parse(present.len().div_ceil(8))?;
         let mut image = Vec::with_capacity(self.table.columns.len());
+        let mut refused = None;
         for (bit, &ordinal) in present.iter().enumerate() {
             let field =
                 self.fields.get(ordinal).ok_or_else(|| io::Error::other("a row has too many columns"))?;
@@ -96,16 +117,36 @@ impl RowDecoder {
                 (ty, metadata) => data.parse((ty, metadata, field.is_unsigned, false))?,
             };
             let Some(index) = field.column else { continue };
-            image.push(match (value, field.plugin) {
-                (BinlogValue::Value(Value::Bytes(bytes)), Some(plugin)) => {
+            let column = &self.table.columns[index];
+            let mut changed_text = |charset: Charset, bytes: &[u8]| {
+                let changed =
+                    change_text(charset, bytes, self.table.key.contains(&index), accepts_changed_text);
+                changed.map_err(|reason| refused = Some((index, reason))).ok()
+            };
+            image.push(match (value, field.plugin, field.charset) {
+                (BinlogValue::Value(Value::Bytes(bytes)), Some(plugin), _) => {
                     literal(&plugin.text(&bytes).ok_or_else(|| io::Error::other("a value is too long"))?)
                 }
-                (BinlogValue::Value(value), _) => column_literal(&self.table.columns[index], value),
-                (BinlogValue::Jsonb(document), _) => format!("CAST({} AS JSON)", json(document.parse()?)),
-                (BinlogValue::JsonDiff(_), _) => return Err(io::Error::other("a JSON value is partial")),
+                (BinlogValue::Value(Value::Bytes(bytes)), _, Some(charset))
+                    if text::exact(charset, &bytes).is_none() =>
+                {
+                    let changed =
+                        changed_text(charset, &bytes).map(|text| charset.encode(&text).into_owned());
+                    column_literal(column, Value::Bytes(changed.unwrap_or(bytes)))
+                }
+                (BinlogValue::Value(value), ..) => column_literal(column, value),
+                (BinlogValue::Jsonb(document), ..) => {
+                    json_literal(&document, changed_text).unwrap_or_else(|error| {
+                        refused = Some((index, error.to_string()));
+                        "…".to_owned()
+                    })
+                }
+                (BinlogValue::JsonDiff(_), ..) => return Err(io::Error::other("a JSON value is partial")),
             });
         }
-        Ok(image)
+        let Some((index, reason)) = refused else { return Ok(image) };
+        let refusal = Refusal::new(&self.table, index, reason, |index| image[index].clone());
+        Err(io::Error::other(refusal.to_string()))
     }
 }
 
@@ -116,10 +157,6 @@ fn is_unsigned(column: &Column) -> bool {
 /// Returns the D of a type such as FLOAT(M,D).
 fn decimals(column: &Column) -> Option<usize> {
     column.column_type.split([',', ')']).nth(1)?.parse().ok()
-}
-
-fn list(items: impl Iterator<Item = String>, separator: &str) -> String {
-    items.collect::<Vec<_>>().join(separator)
 }
 
 /// Decodes a TIME value with one or two fractional digits. The library misreads negative values.
@@ -136,29 +173,16 @@ fn short_time(stored: [u8; 4]) -> Value {
     )
 }
 
-/// Returns an expression that builds the JSON document. A text literal would lose the precision of its
-/// decimals.
-fn json(document: JsonDom) -> String {
-    let value = |part| format!("CAST({} AS JSON)", json(part));
-    match document {
-        _ if !has_decimals(&document) => literal(&serde_json::Value::from(document).to_string()),
-        JsonDom::Container(JsonContainer::Array(items)) => {
-            format!("JSON_ARRAY({})", list(items.into_iter().map(value), ","))
-        }
-        JsonDom::Container(JsonContainer::Object(members)) => format!(
-            "JSON_OBJECT({})",
-            list(members.into_iter().map(|(name, part)| format!("{},{}", literal(&name), value(part))), ",")
-        ),
-        JsonDom::Scalar(decimal) => serde_json::Value::from(decimal).as_str().unwrap_or_default().to_owned(),
-    }
-}
-
-fn has_decimals(document: &JsonDom) -> bool {
-    match document {
-        JsonDom::Container(JsonContainer::Array(items)) => items.iter().any(has_decimals),
-        JsonDom::Container(JsonContainer::Object(members)) => members.values().any(has_decimals),
-        JsonDom::Scalar(scalar) => matches!(scalar, JsonScalar::Number(JsonNumber::Decimal(_))),
-    }
+/// Returns the expression of a document. `changed_text` replaces the strings that are not valid UTF-8.
+fn json_literal(
+    document: &jsonb::Value<'_>,
+    mut changed_text: impl FnMut(Charset, &[u8]) -> Option<String>,
+) -> io::Result<String> {
+    let document = json::from_binlog(document, &mut |bytes| match std::str::from_utf8(bytes) {
+        Ok(text) => text.to_owned(),
+        Err(_) => changed_text(Charset::Utf8mb4, bytes).unwrap_or_default(),
+    })?;
+    Ok(format!("RUTILE_FROM_TYPED_JSON({})", literal(&typed::to_text(&document))))
 }
 
 fn column_literal(column: &Column, value: Value) -> String {
@@ -187,12 +211,7 @@ fn column_literal(column: &Column, value: Value) -> String {
         ("bit", ..) => bytes.iter().fold(0, number).to_string(),
         ("set", ..) => bytes.iter().rev().fold(0, number).to_string(),
         // Plain string literals let the server use its plan cache.
-        (_, Some("utf8mb4" | "utf8mb3"), Ok(text)) => literal(text),
-        // Older servers store any byte in such a column. The initial copy reads it as a question mark too.
-        (_, Some("ascii"), _) => {
-            let shown = |byte: &u8| if byte.is_ascii() { char::from(*byte) } else { '?' };
-            literal(&bytes.iter().map(shown).collect::<String>())
-        }
+        (_, Some("utf8mb4" | "utf8mb3" | "ascii"), Ok(text)) => literal(text),
         (ty, charset, _) => {
             if ty == "binary" {
                 bytes.resize(column.length_bytes.map_or(bytes.len(), |length| length as usize), 0);
@@ -213,7 +232,5 @@ mod tests {
             column_literal(&column, Value::Float(1.234))
         };
         assert_eq!([float("float(7,3) unsigned"), float("float")], ["1.234e0", "1.2339999675750732e0"]);
-        let ascii = Column { charset: Some("ascii".to_owned()), ..Column::default() };
-        assert_eq!(column_literal(&ascii, Value::Bytes(vec![b'A', 0xff])), "'A?'");
     }
 }

@@ -3,20 +3,23 @@
 use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use mysql_async::binlog::events::{QueryEvent, StatusVarVal};
-use rutile_mariadb::{Context, Ignored, Origin};
+use mysql_async::binlog::events::{ExecuteLoadQueryEvent, QueryEvent};
+use rutile_mariadb::{Context, Ignored, Origin, Translation};
 use rutile_parser::ast::{AlterAction, FlushTarget, ObjectName, PartitionAction, Statement};
 use rutile_parser::lexer::{Tok, tokenize};
 use rutile_parser::text::charset::to_utf8;
 use rutile_parser::text::secrets;
 use rutile_parser::{ParseOptions, parse_one};
 use rutile_transfer::load::TableName;
-use rutile_transfer::remote::literal;
 use rutile_types::{Charset, Collation, SqlMode};
 
+use super::status::StatusVariables;
+use super::uses::{Redefinition, Use, qualified, redefinitions, uses};
+use crate::definitions::ObjectKind;
 use crate::scope::Scope;
 
-/// The modes that affect the meaning of DDL. Only stored programs are created with the others too.
+/// The modes that affect the meaning of a definition. The others matter to stored programs, and to the rows that
+/// ALTER TABLE converts.
 const DEFINITION_MODES: u64 = SqlMode::REAL_AS_FLOAT.0
     | SqlMode::PIPES_AS_CONCAT.0
     | SqlMode::ANSI_QUOTES.0
@@ -28,6 +31,10 @@ const DEFINITION_MODES: u64 = SqlMode::REAL_AS_FLOAT.0
 const DML_WORDS: &str = "INSERT REPLACE UPDATE DELETE SELECT DO CALL WITH LOW_PRIORITY DELAYED HIGH_PRIORITY QUICK IGNORE INTO FROM";
 /// MariaDB's bit for `explicit_defaults_for_timestamp` among the flags of an event.
 const MARIADB_EXPLICIT_DEFAULTS: u32 = 1 << 24;
+/// MariaDB's `TIME_ROUND_FRACTIONAL`, without which it truncates fractions of seconds.
+const MARIADB_ROUNDS_FRACTIONS: u64 = 1 << 34;
+/// The reason why a write in statement format cannot be applied.
+pub const NOT_ROW_FORMAT: &str = "a session of the source does not have binlog_format = 'ROW'";
 const EXCERPT_CHARS_MAX: usize = 200;
 
 /// An object whose definition a statement changes.
@@ -41,10 +48,10 @@ pub enum Changed {
 }
 
 impl Changed {
-    fn database(&self) -> &str {
+    fn is_followed(&self, scope: &Scope) -> bool {
         match self {
-            Changed::Database(database) | Changed::Program(database) => database,
-            Changed::Table(name) => &name.database,
+            Changed::Database(database) | Changed::Program(database) => scope.follows(database),
+            Changed::Table(name) => scope.follows_table(name),
         }
     }
 }
@@ -64,6 +71,9 @@ pub enum Effect {
     /// The statement changes followed objects. A spatial reference system is not listed.
     Definition(Vec<Changed>),
     Accounts,
+    /// A write in statement format that names no followed table as its target. It may still reach one through a
+    /// trigger, a view, a stored function or a foreign key.
+    IndirectWrite,
     /// The statement does not concern the copy.
     Nothing,
     /// The statement is unknown, and is skipped.
@@ -72,21 +82,32 @@ pub enum Effect {
     Refused(&'static str),
 }
 
+/// The connection that has run a statement.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct SessionId {
+    pub server_id: u32,
+    pub thread_id: u32,
+}
+
 /// A statement, with the settings of its session.
 #[derive(Debug, Default)]
 pub struct LoggedStatement {
     pub text: Vec<u8>,
     /// The default database.
     pub database: String,
-    is_mariadb: bool,
+    pub session: SessionId,
+    /// Whether the statement, or the stored program that has run it, has used a temporary table or the id of its
+    /// connection.
+    pub is_thread_specific: bool,
+    pub is_mariadb: bool,
     /// See [`ParseOptions::source_version`].
     source_version: u32,
     client_charset: Option<Charset>,
-    sql_mode: u64,
     /// MariaDB's names for `sql_mode`.
     mode_names: String,
-    /// The other settings, as assignments.
-    settings: String,
+    /// The Unix time at which the statement began.
+    time_s: u32,
+    pub status: StatusVariables,
 }
 
 impl LoggedStatement {
@@ -96,56 +117,39 @@ impl LoggedStatement {
         is_mariadb: bool,
         source_version: u32,
     ) -> LoggedStatement {
-        let mut sql_mode = 0;
-        let mut micros = 0;
-        let mut settings = String::new();
-        let mut client_charset = None;
-        let collation =
-            |id: u16| if is_mariadb { rutile_mariadb::collation_by_id(id) } else { Collation::from_id(id) };
-        for variable in query.status_vars().iter() {
-            match variable.get_value() {
-                Ok(StatusVarVal::SqlMode(mode)) => sql_mode = mode.0,
-                // The library expects four bytes of microseconds.
-                Err(&[low, middle, high]) => micros = u32::from_le_bytes([low, middle, high, 0]),
-                Ok(StatusVarVal::TimeZone(zone)) => {
-                    settings += &format!(", time_zone = {}", literal(&zone.as_str()))
-                }
-                Ok(StatusVarVal::ExplicitDefaultsForTimestamp(is_on)) => {
-                    settings += &format!(", explicit_defaults_for_timestamp = {}", u8::from(is_on));
-                }
-                Ok(StatusVarVal::Flags2(flags)) if is_mariadb && flags.0 & MARIADB_EXPLICIT_DEFAULTS != 0 => {
-                    settings += ", explicit_defaults_for_timestamp = 1";
-                }
-                Ok(StatusVarVal::DefaultCollationForUtf8mb4(id)) => {
-                    let name = collation(id).map(Collation::name);
-                    settings.extend(name.map(|name| format!(", default_collation_for_utf8mb4 = '{name}'")));
-                }
-                Ok(StatusVarVal::Charset { charset_client, collation_connection, collation_server }) => {
-                    client_charset = collation(charset_client).map(Collation::charset);
-                    let values = [
-                        ("character_set_client", client_charset.map(Charset::name)),
-                        ("collation_connection", collation(collation_connection).map(Collation::name)),
-                        ("collation_server", collation(collation_server).map(Collation::name)),
-                    ];
-                    for (name, value) in values {
-                        settings.extend(value.map(|value| format!(", {name} = '{value}'")));
-                    }
-                }
-                _ => {}
-            }
-        }
         // MySQL appends this to the CREATE TABLE that it logs for CREATE TABLE … SELECT.
         let text = query.query_raw().strip_suffix(b" START TRANSACTION").unwrap_or(query.query_raw());
-        LoggedStatement {
+        let mut statement = LoggedStatement {
             text: text.to_vec(),
             database: query.schema().into_owned(),
             is_mariadb,
             source_version,
-            client_charset,
-            sql_mode,
-            mode_names: if is_mariadb { rutile_mariadb::sql_mode_names(sql_mode) } else { String::new() },
-            settings: format!("timestamp = {time_s}.{micros:06}{settings}"),
+            time_s,
+            status: StatusVariables::decode(query.status_vars_raw()),
+            ..LoggedStatement::default()
+        };
+        let client_collation =
+            statement.status.collations.and_then(|[client, ..]| statement.collation(client));
+        statement.client_charset = client_collation.map(Collation::charset);
+        if is_mariadb {
+            statement.mode_names = rutile_mariadb::sql_mode_names(statement.status.sql_mode);
         }
+        statement
+    }
+
+    /// Returns the LOAD DATA statement of an event.
+    pub fn of_load(
+        load: &ExecuteLoadQueryEvent<'_>,
+        is_mariadb: bool,
+        source_version: u32,
+    ) -> LoggedStatement {
+        let query = QueryEvent::new(load.status_vars_raw(), load.schema_raw()).with_query(load.query_raw());
+        LoggedStatement::new(&query, 0, is_mariadb, source_version)
+    }
+
+    /// Returns the collation that has this id on the source.
+    fn collation(&self, id: u16) -> Option<Collation> {
+        if self.is_mariadb { rutile_mariadb::collation_by_id(id) } else { Collation::from_id(id) }
     }
 
     /// Returns the beginning of the text, without passwords.
@@ -163,23 +167,67 @@ impl LoggedStatement {
         format!("{}: {reason}", self.excerpt())
     }
 
-    /// Returns the statement that reproduces the session's settings.
+    /// Returns the statement that reproduces the session's settings, other than its time zone.
     pub fn setup(&self, is_program: bool) -> String {
-        let modes = if !is_program {
-            DEFINITION_MODES
-        } else if self.is_mariadb {
+        let status = &self.status;
+        let mut modes = SqlMode(status.sql_mode);
+        if self.is_mariadb {
             // MariaDB uses this bit for another mode.
-            !SqlMode::TIME_TRUNCATE_FRACTIONAL.0
-        } else {
-            u64::MAX
-        };
-        format!("SET sql_mode = '{}', {}", SqlMode(self.sql_mode & modes), self.settings)
+            modes = modes.without(SqlMode::TIME_TRUNCATE_FRACTIONAL);
+        }
+        if !is_program && self.verb() == "ALTER" {
+            modes = modes.without(SqlMode::NO_ENGINE_SUBSTITUTION).without(SqlMode::TRADITIONAL);
+            if self.is_mariadb {
+                // MariaDB ignores it when it converts a column.
+                modes = modes.without(SqlMode::ALLOW_INVALID_DATES);
+                if status.sql_mode & MARIADB_ROUNDS_FRACTIONS == 0 {
+                    modes.0 |= SqlMode::TIME_TRUNCATE_FRACTIONAL.0;
+                }
+            } else if modes.is_strict() {
+                // The source has converted no invalid date. It may have kept some, because it rebuilds fewer
+                // tables than Rutile.
+                modes = modes.without(SqlMode::NO_ZERO_DATE).without(SqlMode::NO_ZERO_IN_DATE);
+                modes.0 |= SqlMode::ALLOW_INVALID_DATES.0;
+            }
+        } else if !is_program {
+            modes.0 &= DEFINITION_MODES;
+        }
+        let mut setup =
+            format!("SET sql_mode = '{modes}', timestamp = {}.{:06}", self.time_s, status.microseconds);
+        // Rutile, whose `source_version` is 0, does not log the locale.
+        if self.source_version != 0 {
+            setup += &format!(", lc_time_names = {}", status.locale);
+        }
+        let has_mariadb_flag = self.is_mariadb && status.flags & MARIADB_EXPLICIT_DEFAULTS != 0;
+        if let Some(is_on) = status.explicit_defaults_for_timestamp.or(has_mariadb_flag.then_some(true)) {
+            setup += &format!(", explicit_defaults_for_timestamp = {}", u8::from(is_on));
+        }
+        let name = |id: Option<u16>| self.collation(id?).map(Collation::name);
+        for (variable, value) in [
+            ("character_set_client", self.client_charset.map(Charset::name)),
+            ("collation_connection", name(status.collations.map(|[_, connection, _]| connection))),
+            ("collation_server", name(status.collations.map(|[.., server]| server))),
+            ("default_collation_for_utf8mb4", name(status.default_collation_for_utf8mb4)),
+        ] {
+            setup.extend(value.map(|value| format!(", {variable} = '{value}'")));
+        }
+        setup
     }
 
     /// Returns the text of a MySQL statement without the `ignored` clauses, ALGORITHM and LOCK.
     pub fn without(&self, ignored: Ignored) -> Vec<u8> {
-        let sql_mode = SqlMode(self.sql_mode & DEFINITION_MODES).to_string();
+        let sql_mode = self.definition_modes();
         rutile_mariadb::strip_clauses(&self.text, Context { sql_mode: &sql_mode, ..self.context() }, ignored)
+    }
+
+    /// Removes the clauses on the source's files from `text`, which is the statement or a part of its translation.
+    pub fn without_file_clauses(&self, text: &[u8]) -> Translation {
+        let sql_mode = self.definition_modes();
+        rutile_mariadb::strip_file_clauses(text, Context { sql_mode: &sql_mode, ..self.context() })
+    }
+
+    fn definition_modes(&self) -> String {
+        SqlMode(self.status.sql_mode & DEFINITION_MODES).to_string()
     }
 
     /// Returns what a translation knows without asking the copy.
@@ -195,7 +243,7 @@ impl LoggedStatement {
     }
 
     fn options(&self) -> ParseOptions {
-        ParseOptions::from_sql_mode(SqlMode(self.sql_mode)).with_source_version(self.source_version)
+        ParseOptions::from_sql_mode(SqlMode(self.status.sql_mode)).with_source_version(self.source_version)
     }
 
     /// Converts the statement or its translation to UTF-8, as the copy will.
@@ -233,27 +281,59 @@ impl LoggedStatement {
             ["XA", "COMMIT", ..] => Effect::XaCommit(words[2..].concat()),
             ["XA", "ROLLBACK", ..] => Effect::XaRollback(words[2..].concat()),
             ["GRANT" | "REVOKE", ..] | ["SET", "PASSWORD" | "DEFAULT", ..] => Effect::Accounts,
-            ["CREATE" | "DROP", "TEMPORARY", ..] | ["CREATE", "OR", "REPLACE", "TEMPORARY", ..] => {
-                Effect::Nothing
-            }
+            // MariaDB's ANALYZE UPDATE runs the statement.
+            ["ANALYZE", second, ..] if is_dml_word(second) => self.write_effect(scope),
             [] | ["ANALYZE" | "OPTIMIZE" | "REPAIR" | "RELEASE", ..] => Effect::Nothing,
             // A loadable function.
             ["CREATE", "FUNCTION" | "AGGREGATE", ..] if words.contains(&"SONAME") => Effect::Unknown,
-            [first, ..] if is_dml_word(first) && !self.may_change_rows(scope) => Effect::Nothing,
-            [first, ..] if is_dml_word(first) => {
-                Effect::Refused("a session of the source does not have binlog_format = 'ROW'")
+            [first, ..] if is_dml_word(first) || first == "LOAD" => self.write_effect(scope),
+            ["SET", "STATEMENT", ..] if self.prefixed_verb().is_some_and(|verb| is_dml_word(&verb)) => {
+                self.write_effect(scope)
+            }
+            // In row format, the log has a plain CREATE TABLE and the rows instead.
+            ["CREATE" | "SET", ..] if matches!(self.parse(), Some(Statement::CreateTable(create)) if create.select.is_some()) => {
+                self.write_effect(scope)
+            }
+            ["CREATE" | "DROP", "TEMPORARY", ..] | ["CREATE", "OR", "REPLACE", "TEMPORARY", ..] => {
+                Effect::Nothing
             }
             _ => match self.parsed_effect().unwrap_or_else(|| self.subject_effect()) {
                 Effect::Definition(objects) => {
-                    match objects.iter().filter(|object| scope.follows(object.database())).count() {
+                    match objects.iter().filter(|object| object.is_followed(scope)).count() {
                         count if count == objects.len() => Effect::Definition(objects),
                         0 => Effect::Nothing,
-                        _ => Effect::Refused("it changes both followed and other databases"),
+                        _ => Effect::Refused("it changes both followed and other databases or tables"),
                     }
                 }
                 effect => effect,
             },
         }
+    }
+
+    /// Returns the followed objects among those whose definitions the statement changes.
+    pub fn followed_objects(&self, scope: &Scope) -> Vec<Changed> {
+        let Some(Effect::Definition(mut objects)) = self.parsed_effect() else { return Vec::new() };
+        objects.retain(|object| object.is_followed(scope));
+        objects
+    }
+
+    /// Returns the tables of `CREATE TEMPORARY TABLE` or `DROP TEMPORARY TABLE`, and nothing for other
+    /// statements.
+    pub fn temporary_tables(&self) -> Vec<Changed> {
+        let is_temporary = self
+            .tokens(4)
+            .iter()
+            .any(|(kind, text)| *kind == Tok::Word && text.eq_ignore_ascii_case("TEMPORARY"));
+        let names = match is_temporary.then(|| self.parse()).flatten() {
+            Some(Statement::CreateTable(create)) if create.temporary => vec![create.name],
+            Some(Statement::DropTable(drop)) if drop.temporary => drop.names,
+            _ => Vec::new(),
+        };
+        let table = |name: ObjectName| TableName {
+            database: name.schema.unwrap_or_else(|| self.database.clone()),
+            table: name.name,
+        };
+        names.into_iter().map(table).map(Changed::Table).collect()
     }
 
     /// Returns the first word in upper case, or nothing if the statement does not begin with a word.
@@ -273,6 +353,14 @@ impl LoggedStatement {
             return false;
         }
         !scope.is_filtered() || scope.follows(&self.database) || words.iter().any(|word| scope.follows(word))
+    }
+
+    /// Returns whether a schema change of the `changed` objects may rename a table, or one of `columns`.
+    pub fn may_rename(&self, changed: &[Changed], columns: &[String]) -> bool {
+        let Some(words) = self.all_words() else { return true };
+        let has = |wanted: &str| words.iter().any(|word| word.to_lowercase() == wanted.to_lowercase());
+        let names_column = columns.iter().any(|column| has(column));
+        (has("RENAME") && changed.len() > 1) || ((has("RENAME") || has("CHANGE")) && names_column)
     }
 
     /// Returns the text of all tokens, with names unquoted. Returns `None` if the lexer fails, or may skip a
@@ -321,37 +409,83 @@ impl LoggedStatement {
         }
     }
 
-    /// Returns whether a statement that changes rows may change the rows of a followed database.
-    fn may_change_rows(&self, scope: &Scope) -> bool {
-        let tokens = self.tokens(usize::MAX);
-        let qualifier = |at: usize| {
-            let is_qualifier = tokens.get(at + 1).is_some_and(|(kind, _)| *kind == Tok::Dot);
-            is_qualifier.then(|| tokens[at].1.trim_matches(['`', '"']))
+    /// Returns the first word of the statement that follows MariaDB's `SET STATEMENT … FOR`.
+    fn prefixed_verb(&self) -> Option<String> {
+        let mut tokens = self.tokens(usize::MAX).into_iter().map(|(_, text)| text);
+        tokens.find(|text| text.eq_ignore_ascii_case("FOR"))?;
+        tokens.next()
+    }
+
+    /// Returns the effect of a write that is logged in statement format.
+    fn write_effect(&self, scope: &Scope) -> Effect {
+        let opened = self.status.databases.as_ref().filter(|names| !names.is_empty());
+        if opened.is_some_and(|names| names.iter().all(|name| !name.is_empty() && !scope.follows(name))) {
+            return Effect::Nothing;
+        }
+        let Some(statement) = self.parse() else { return Effect::Refused(NOT_ROW_FORMAT) };
+        let is_followed = |used: &Use| matches!(used, Use::Write { table, .. } if scope.follows_table(table));
+        let creates_followed = matches!(&statement, Statement::CreateTable(create)
+            if !create.temporary && scope.follows_table(&qualified(&create.name, &self.database)));
+        if creates_followed || uses(&statement, &self.database, &|_, _| false).iter().any(is_followed) {
+            return Effect::Refused(NOT_ROW_FORMAT);
+        }
+        Effect::IndirectWrite
+    }
+
+    /// Parses the statement, or its translation if it is MariaDB's.
+    pub fn parse(&self) -> Option<Statement> {
+        let has = |marker: &[u8]| self.text.windows(marker.len()).any(|window| window == marker);
+        // The translation does not look into INSERT and REPLACE, where the lexer would skip what MariaDB has run.
+        if self.is_mariadb
+            && (has(b"/*M!") || has(b"/*!1"))
+            && self.prefixed_verb().into_iter().chain([self.verb()]).any(|verb| is_dml_word(&verb))
+        {
+            return None;
+        }
+        // The translation is what will run. It includes the comments that only MariaDB runs.
+        let translation =
+            self.is_mariadb.then(|| rutile_mariadb::translate(&self.text, self.context()).ok()).flatten();
+        translation
+            .and_then(|translation| self.parse_part(translation.statements.last()?))
+            .or_else(|| self.parse_part(&self.text))
+    }
+
+    /// Parses `text`, which is the statement or a part of its translation.
+    pub fn parse_part(&self, text: &[u8]) -> Option<Statement> {
+        let parsed = parse_one(String::from_utf8_lossy(&self.utf8(text)).as_bytes(), self.options());
+        parsed.ok().map(|parsed| parsed.statement)
+    }
+
+    /// Returns the objects that the statement creates, replaces, renames or drops, in any database.
+    pub fn redefinitions(&self) -> Vec<Redefinition> {
+        if !matches!(self.verb().as_str(), "CREATE" | "ALTER" | "DROP" | "RENAME" | "SET") {
+            return Vec::new();
+        }
+        // The translation of MariaDB's OR REPLACE would look like the creation of a new object.
+        if let Some(statement) = self.parse_part(&self.text) {
+            return redefinitions(&statement, &self.database);
+        }
+        let Some(subject) = rutile_mariadb::subject(&self.text, self.context()) else { return Vec::new() };
+        let (kind, database) = match subject.kind.as_str() {
+            "table" | "tables" | "view" => (ObjectKind::Table, &subject.database),
+            "function" => (ObjectKind::Function, &subject.database),
+            "procedure" => (ObjectKind::Procedure, &subject.database),
+            "trigger" => (ObjectKind::Trigger, &subject.database),
+            "database" => (ObjectKind::Database, &subject.name),
+            _ => return Vec::new(),
         };
-        let first = tokens.iter().position(|(_, text)| !is_dml_word(text)).and_then(qualifier);
-        // Without a filter, aliases could not be distinguished from databases.
-        let mut named = (0..tokens.len()).filter_map(qualifier).chain([self.database.as_str()]);
-        scope.follows(first.unwrap_or(&self.database))
-            || (scope.is_filtered() && named.any(|name| scope.follows(name)))
+        let name = TableName { database: database.clone(), table: subject.name.clone() };
+        vec![Redefinition { kind, name, is_new: false }]
     }
 
     /// Returns the effect of a statement that Rutile's parser accepts, at least in translation.
     fn parsed_effect(&self) -> Option<Effect> {
-        let parse = |text: &[u8]| {
-            parse_one(String::from_utf8_lossy(&self.utf8(text)).as_bytes(), self.options()).ok()
-        };
-        // The translation is what will run. It includes the comments that only MariaDB runs.
-        let translation =
-            self.is_mariadb.then(|| rutile_mariadb::translate(&self.text, self.context()).ok()).flatten();
-        let parsed = translation
-            .and_then(|translation| parse(translation.statements.last()?))
-            .or_else(|| parse(&self.text));
         let database = |name: &ObjectName| name.schema.clone().unwrap_or_else(|| self.database.clone());
         let table = |name: &ObjectName| {
             Changed::Table(TableName { database: database(name), table: name.name.clone() })
         };
         let program = |name: &ObjectName| Changed::Program(database(name));
-        let statement = parsed?.statement;
+        let statement = self.parse()?;
         Some(Effect::Definition(match &statement {
             Statement::CreateDatabase(create) => vec![Changed::Database(create.name.clone())],
             Statement::AlterDatabase(alter) => {
@@ -461,14 +595,23 @@ mod tests {
     }
 
     #[test]
-    fn statement_format_is_refused_only_for_followed_databases() {
-        let is_refused = |text: &str, database: &str, followed: &[&str]| {
-            effect(text, database, followed) != Effect::Nothing
-        };
-        assert!(!is_refused("INSERT INTO mysql.heartbeat VALUES (1)", "", &[]));
-        assert!(!is_refused("UPDATE t SET t.a = 1", "blog", &["shop"]));
-        assert!(is_refused("UPDATE t, `shop`.u SET u.a = 1", "blog", &["shop"]));
-        assert!(is_refused("delete from t", "shop", &[]));
+    fn statement_format_is_refused_if_it_names_a_followed_target() {
+        for (text, is_refused) in [
+            ("REPLACE INTO blog.sums SELECT COUNT(*) FROM t", false),
+            ("UPDATE blog.t JOIN u SET t.a = u.a", false),
+            ("CREATE TEMPORARY TABLE n SELECT f()", false),
+            ("SELECT `blog`.`f`()", false),
+            ("UPDATE blog.t, `shop`.u SET u.a = 1", true),
+            ("delete from t", true),
+            ("CREATE TABLE n SELECT RAND()", true),
+            ("LOAD DATA INFILE 'f' INTO TABLE t", true),
+            ("INSERT INTO blog.t NO SUCH SYNTAX", true),
+            ("ANALYZE UPDATE t SET a = 1", true),
+            ("SET STATEMENT max_statement_time = 1 FOR DELETE FROM t", true),
+        ] {
+            let expected = if is_refused { Effect::Refused(NOT_ROW_FORMAT) } else { Effect::IndirectWrite };
+            assert_eq!(effect(text, "shop", &["shop"]), expected, "{text}");
+        }
     }
 
     #[test]

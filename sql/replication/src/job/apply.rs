@@ -5,7 +5,9 @@
 //! caught up. A source transaction that is larger than a batch is sent in parts, and committed at its end.
 //!
 //! If the copy rejects a batch, the log is read again from the stored position and applied in a stricter
-//! [`Order`]. Only a single transaction that fails in its exact order stops the job.
+//! [`Order`]. A single transaction that fails in its exact order is tried once more by itself, with deferred
+//! cascades, because a DELETE of several tables can log a child after the parent whose cascade has changed it.
+//! If that fails too, the job stops.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +20,8 @@ use rutile_transfer::remote::literal;
 use super::batch::{Batch, Order, Step};
 use super::binlog::{BEGINNING, Barrier, Feed, Item, refusal};
 use super::context::Job;
-use super::{accounts, ddl};
+use super::temporary::{self, Treatment};
+use super::{accounts, copy, ddl, recopy};
 use crate::binlog::statement::Changed;
 
 /// Time for which a stricter order is kept.
@@ -28,13 +31,20 @@ const HOLD_INTERVAL: Duration = Duration::from_millis(10);
 /// Applies the log until the job's position contains `until`, or else for ever. Returns whether it has met
 /// anything that voids a part of an incomplete copy, or the definitions that were read for it.
 pub async fn catch_up(job: &Job, until: Option<&BinlogPosition>) -> Result<bool> {
-    let mut applier = Applier { job, until, strict: None, is_disturbed: false, stale: Vec::new() };
+    let mut applier =
+        Applier { job, until, strict: None, last_try: None, is_disturbed: false, stale: Vec::new() };
     while !until.is_some_and(|until| job.has_applied(until)) {
         let Some(Rejection { order, reason, end }) = applier.run().await? else { break };
+        if let Some(refusal) = applier.last_try.take() {
+            return Err(refusal);
+        }
         let stricter = match order {
             Order::Deferred => Order::Netted,
             Order::Netted => Order::Exact,
-            Order::Exact => return Err(applier.refusal(&reason, end.as_ref())),
+            Order::Exact => {
+                applier.last_try = Some(applier.refusal(&reason, end.as_ref()));
+                continue;
+            }
         };
         applier.strict = Some((stricter, Instant::now()));
     }
@@ -57,6 +67,8 @@ struct Applier<'a> {
     until: Option<&'a BinlogPosition>,
     /// The order since the last rejection, and its time.
     strict: Option<(Order, Instant)>,
+    /// The error for the next transaction, if that has been rejected in its exact order.
+    last_try: Option<Error>,
     is_disturbed: bool,
     /// The tables with neither a key nor transactions that have changed during the copy.
     stale: Vec<Changed>,
@@ -99,13 +111,15 @@ impl Applier<'_> {
                 tokio::time::sleep(HOLD_INTERVAL).await;
                 continue;
             }
+            let is_last_try = self.last_try.is_some();
             order = match self.strict {
+                _ if is_last_try && can_defer => Order::Deferred,
                 Some((strict, since)) if since.elapsed() < STRICT_TIME => strict,
                 Some(_) if is_inside => order,
                 _ if can_defer => Order::Deferred,
                 _ => Order::Netted,
             };
-            let mut items = feed.take(|position| order == Order::Exact || is_held(position));
+            let mut items = feed.take(|position| is_last_try || order == Order::Exact || is_held(position));
             let end = match items.pop() {
                 Some(Item::Failed(error)) => return Err(error),
                 Some(Item::Barrier(barrier)) => {
@@ -127,6 +141,7 @@ impl Applier<'_> {
             }
             is_inside = end.is_none();
             if !is_inside {
+                self.last_try = None;
                 job.progress.lock().position = end;
                 let mut report = job.report.lock();
                 report.applied_transactions += ends as u64;
@@ -190,17 +205,20 @@ impl Applier<'_> {
             }
             return Ok(None);
         };
+        let mut void = Vec::new();
         if job.is_copied() {
-            match ddl::apply(job, &barrier.statement, changed, &barrier.id).await {
+            match Box::pin(change_schema(job, &barrier, changed)).await {
                 Err(Error::Import(reason)) => {
                     let reason = barrier.statement.failure(&reason);
                     return Err(self.refusal(&reason, Some(&barrier.position)));
                 }
                 result => result?,
             }
+        } else {
+            void = copy::changed_objects(job, &barrier.statement, changed).await?;
         }
         self.is_disturbed = true;
-        let targets = job.targets(changed).await?;
+        let targets = job.targets(&void).await?;
         let can_defer = targets.schema.cascades_from_unique_keys;
         // A reader that has ended says so with its next item.
         let _ = barrier.reply.send(targets);
@@ -212,6 +230,32 @@ impl Applier<'_> {
             Some(position) => refusal(&position, reason, end.filter(|_| self.job.is_copied())),
             None => Error::Import(reason.to_owned()),
         }
+    }
+}
+
+/// Passes a schema change of the `changed` objects, once the initial copy is complete.
+async fn change_schema(job: &Job, barrier: &Barrier, changed: &[Changed]) -> Result<()> {
+    let statement = &barrier.statement;
+    let treatment = if barrier.is_skipped {
+        Treatment::Skip
+    } else {
+        temporary::treatment(job, statement, changed, barrier.subject).await?
+    };
+    if treatment == Treatment::Recopy {
+        let changed = copy::changed_objects(job, statement, changed).await?;
+        if !recopy::prepare_change(job, &changed).await? {
+            return Err(temporary::request_recopy(job, &changed).await);
+        }
+        job.host.note(format!("copied its tables again instead of running {}", statement.excerpt()));
+        return Ok(());
+    }
+    let is_redefined = recopy::prepare_change(job, changed).await?;
+    if treatment == Treatment::Skip {
+        return Ok(());
+    }
+    match ddl::apply(job, statement, changed, &barrier.id).await {
+        Err(Error::Import(_)) if is_redefined => Ok(()),
+        result => result,
     }
 }
 

@@ -16,7 +16,7 @@ use rutile_parser::ast::quote_name as quoted;
 use rutile_transfer::load::TableName;
 
 use crate::binlog::rows::Image;
-use crate::schema::Table;
+use crate::schema::{Column, Table};
 
 const STATEMENT_ROWS_MAX: usize = 1000;
 /// The alias of the new row in ON DUPLICATE KEY UPDATE.
@@ -35,7 +35,9 @@ pub struct RowChange {
 
 impl RowChange {
     fn cascades(&self) -> bool {
+        // The tables that cascade from an incomplete one are empty.
         self.repeats_cascades
+            && !self.is_lenient
             && match (&self.before, &self.after) {
                 (Some(_), None) => self.table.cascades_delete,
                 (Some(before), Some(after)) => differ(before, after, &self.table.cascading_columns),
@@ -246,8 +248,12 @@ impl Batch {
             // The list must not be empty.
             let has_values = table.key.len() < table.columns.len();
             let assigned = (0..table.columns.len()).filter(|index| !has_values || !table.key.contains(index));
-            let names = assigned.map(|index| quoted(&table.columns[index].name));
-            let list = names.map(|name| format!("{name} = {ALIAS}.{name}")).collect::<Vec<_>>().join(", ");
+            let assignment = |column: &Column| match (quoted(&column.name), column.data_type.as_str()) {
+                // A SET would be assigned as text, which loses an empty member.
+                (name, "set") => format!("{name} = CAST({ALIAS}.{name} AS UNSIGNED)"),
+                (name, _) => format!("{name} = {ALIAS}.{name}"),
+            };
+            let list = assigned.map(|index| assignment(&table.columns[index])).collect::<Vec<_>>().join(", ");
             let sql =
                 format!("INSERT {} AS {ALIAS} ON DUPLICATE KEY UPDATE {list}", into_values(table, rows));
             self.push(table, sql, Expected::NoInsertion);
@@ -363,8 +369,19 @@ fn condition(table: &Table, image: &Image) -> String {
         return format!("({}) = {}", table.column_list(table.key.iter().copied()), key_text(table, image));
     }
     let mut parts = Vec::new();
+    // Values can be equal without being identical, such as 0 and -0, or 1 and 1.0 in JSON.
+    let mut identical = Vec::new();
     for (column, value) in table.columns.iter().zip(image) {
         let name = quoted(&column.name);
+        match (column.data_type.as_str(), value.parse::<f64>()) {
+            ("json", _) => {
+                identical.push(format!("RUTILE_TO_TYPED_JSON({name}) <=> RUTILE_TO_TYPED_JSON({value})"))
+            }
+            ("float" | "double", Ok(0.0)) => {
+                identical.push(format!("(CONCAT({name}) LIKE '-%') = {}", value.starts_with('-')));
+            }
+            _ => {}
+        }
         parts.push(match &column.charset {
             Some(charset) if !matches!(column.data_type.as_str(), "enum" | "set") => {
                 format!("BINARY {name} <=> BINARY CONVERT({value} USING {charset})")
@@ -372,7 +389,11 @@ fn condition(table: &Table, image: &Image) -> String {
             _ => format!("{name} <=> {value}"),
         });
     }
-    parts.join(" AND ") + " LIMIT 1"
+    if identical.is_empty() {
+        return parts.join(" AND ") + " LIMIT 1";
+    }
+    // The copy may lack an identical row, because MySQL 5.7 reveals some types only in its log.
+    format!("{} ORDER BY ({}) DESC LIMIT 1", parts.join(" AND "), identical.join(" AND "))
 }
 
 #[cfg(test)]

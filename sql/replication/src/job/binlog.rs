@@ -8,8 +8,8 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use mysql_async::binlog::RowsEventFlags;
 use mysql_async::binlog::events::{Event, EventData, GtidEvent, QueryEvent, TableMapEvent};
+use mysql_async::binlog::{EventFlags, RowsEventFlags};
 use mysql_common::io::ParseBuf;
 use rutile_schema::model::replica::{BinlogPosition, StatementId};
 use rutile_transfer::error::{Error, Result};
@@ -18,10 +18,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::batch::RowChange;
+use super::cascades::CascadedRows;
 use super::context::{Job, Targets};
+use super::temporary::{Subject, TemporaryTables};
+use super::writes::WriteCheck;
 use crate::binlog::cursor::{Cursor, CursorError, Heartbeats};
 use crate::binlog::rows::RowDecoder;
-use crate::binlog::statement::{Changed, Effect, LoggedStatement};
+use crate::binlog::statement::{Changed, Effect, LoggedStatement, NOT_ROW_FORMAT, SessionId};
 use crate::binlog::{kind, table_id};
 use crate::host::ReplicaHost;
 use crate::source::Flavor;
@@ -41,6 +44,9 @@ pub struct Barrier {
     pub statement: LoggedStatement,
     /// `None` for a statement on accounts.
     pub changed: Option<Vec<Changed>>,
+    /// The statement cannot be applied, but changes only tables that are about to be copied again.
+    pub is_skipped: bool,
+    pub subject: Subject,
     pub id: StatementId,
     /// The position after the statement's transaction, unless the transaction has further events.
     pub position: BinlogPosition,
@@ -100,12 +106,15 @@ impl Feed {
             source_version: job.source.parser_version(),
             logs_cascades: job.source.logs_cascades(),
             own_uuid: uuid::Uuid::parse_str(&job.own_uuid).ok().map(uuid::Uuid::into_bytes),
+            can_skip: job.is_copied(),
             targets,
             maps: HashMap::new(),
             next: position.clone(),
             position,
             txn: Transaction::default(),
             harmless_xids: HashSet::new(),
+            temporary_tables: TemporaryTables::default(),
+            write_check: WriteCheck::new(&job.source),
             items: Vec::new(),
             new_targets: None,
         };
@@ -175,6 +184,10 @@ struct Transaction {
     statements: u32,
     xid: String,
     refusal: Option<String>,
+    /// The last event, if it is a write in statement format that is yet to be checked.
+    indirect_write: Option<LoggedStatement>,
+    /// The cascades of the statement whose rows are being read.
+    cascaded: CascadedRows,
 }
 
 impl Transaction {
@@ -196,6 +209,8 @@ struct Reader {
     source_version: u32,
     logs_cascades: bool,
     own_uuid: Option<[u8; 16]>,
+    /// Whether the job could be given a position, which needs a complete initial copy.
+    can_skip: bool,
     targets: Targets,
     maps: HashMap<u64, Mapped>,
     /// The position after the last whole transaction, and in `next` the position after the transaction that
@@ -205,6 +220,8 @@ struct Reader {
     txn: Transaction,
     /// The prepared XA transactions that have changed no followed table.
     harmless_xids: HashSet<String>,
+    temporary_tables: TemporaryTables,
+    write_check: WriteCheck,
     /// The items of the last event.
     items: Vec<Item>,
     new_targets: Option<oneshot::Receiver<Targets>>,
@@ -215,7 +232,7 @@ impl Reader {
         let budget = Arc::new(Semaphore::new(QUEUE_BYTES_MAX));
         loop {
             let read = match cursor.next().await {
-                Ok(event) => self.read(&event, &cursor),
+                Ok(event) => self.read(&event, &mut cursor).await,
                 Err(error) => Err(self.failure(error)),
             };
             let has_failed = read.is_err();
@@ -250,7 +267,7 @@ impl Reader {
         }
     }
 
-    fn read(&mut self, event: &Event, cursor: &Cursor) -> Result<()> {
+    async fn read(&mut self, event: &Event, cursor: &mut Cursor) -> Result<()> {
         // Events that the server makes up for this stream, and the events within a compressed transaction,
         // have no offset.
         if matches!(self.next, BinlogPosition::File(..)) && event.header().log_pos() > 0 {
@@ -260,12 +277,21 @@ impl Reader {
             }
         }
         let is_end = self.interpret(event).map_err(|error| self.failure(CursorError::Malformed(error)))?;
+        if let Some(write) = self.txn.indirect_write.take() {
+            let passed = cursor.passed();
+            match Box::pin(self.write_check.check(&write, &passed, &self.targets.without_emptied())).await {
+                Err(Error::Import(reason)) => {
+                    self.refuse(format!("{}: {NOT_ROW_FORMAT}, and {reason}", write.excerpt()));
+                }
+                result => result?,
+            }
+        }
         if self.txn.is_begun && !is_end {
             return Ok(());
         }
         let txn = std::mem::take(&mut self.txn);
         if let Some(reason) = txn.refusal {
-            let skips = self.targets.copied.is_none() && self.next != self.position;
+            let skips = self.can_skip && self.next != self.position;
             return Err(refusal(&self.position, &reason, skips.then_some(&self.next)));
         }
         if txn.is_begun || self.next != self.position {
@@ -313,15 +339,24 @@ impl Reader {
                 let query: QueryEvent<'_> = event.read_event()?;
                 match query.query_raw() {
                     b"BEGIN" => self.txn.is_open = true,
-                    _ => self.statement(LoggedStatement::new(
-                        &query,
-                        header.timestamp(),
-                        self.is_mariadb,
-                        self.source_version,
-                    )),
+                    _ => {
+                        let mut statement = LoggedStatement::new(
+                            &query,
+                            header.timestamp(),
+                            self.is_mariadb,
+                            self.source_version,
+                        );
+                        statement.session =
+                            SessionId { server_id: header.server_id(), thread_id: query.thread_id() };
+                        statement.is_thread_specific =
+                            header.flags().contains(EventFlags::LOG_EVENT_THREAD_SPECIFIC_F);
+                        self.statement(statement);
+                    }
                 }
                 return Ok(!self.txn.is_open);
             }
+            // The source may have restarted, which drops its temporary tables and reuses the ids of connections.
+            kind::FORMAT_DESCRIPTION => self.temporary_tables = TemporaryTables::default(),
             kind::XID => return Ok(true),
             kind::XA_PREPARE => {
                 let is_one_phase = *event.data().first().ok_or_else(short)? != 0;
@@ -339,9 +374,11 @@ impl Reader {
                 return Ok(true);
             }
             kind::EXECUTE_LOAD_QUERY => {
-                self.refuse(
-                    "a session of the source has run LOAD DATA without binlog_format = 'ROW'".to_owned(),
-                );
+                self.statement(LoggedStatement::of_load(
+                    &event.read_event()?,
+                    self.is_mariadb,
+                    self.source_version,
+                ));
             }
             kind::MARIADB_COMPRESSED_QUERY => {
                 self.refuse("the source has log_bin_compress = ON".to_owned());
@@ -380,18 +417,22 @@ impl Reader {
     }
 
     fn map_table(&mut self, event: &Event) -> io::Result<()> {
+        // Every statement begins with its table maps.
+        self.txn.cascaded = CascadedRows::default();
         if self.maps.get(&table_id(event)).is_some_and(|mapped| mapped.event == event.data()) {
             return Ok(());
         }
         let map: TableMapEvent<'_> = event.read_event()?;
         let name =
             TableName { database: map.database_name().into_owned(), table: map.table_name().into_owned() };
-        let Targets { schema, copied } = &self.targets;
+        let Targets { schema, copied, .. } = &self.targets;
         let mut mapped = Mapped { event: event.data().to_vec(), decoder: None, is_lenient: false };
         match schema.get(&name) {
-            _ if !schema.scope.follows(&name.database) => {}
+            _ if !schema.scope.follows_table(&name) => {}
+            // The table is empty until it is copied again.
+            Some(table) if copied.as_ref().is_some_and(|copied| copied.get(table).is_none()) => {}
             Some(table) => {
-                let decoder = RowDecoder::new(Arc::clone(table), &map, self.is_mariadb);
+                let decoder = RowDecoder::new(Arc::clone(table), &map, self.is_mariadb, &schema.scope);
                 mapped.decoder = Some(decoder.map_err(|error| io::Error::other(format!("{name}: {error}")))?);
                 mapped.is_lenient = copied.as_ref().is_some_and(|copied| copied.is_lenient(table));
             }
@@ -422,20 +463,26 @@ impl Reader {
             return Err(io::Error::other(reason));
         }
         let Some(EventData::RowsEvent(rows)) = event.read_data()? else { return Ok(()) };
-        let repeats_cascades =
-            !self.logs_cascades && !rows.flags().contains(RowsEventFlags::NO_FOREIGN_KEY_CHECKS);
+        let has_checks = !rows.flags().contains(RowsEventFlags::NO_FOREIGN_KEY_CHECKS);
+        let repeats_cascades = !self.logs_cascades && has_checks;
         let table = &decoder.table;
         let images =
             decoder.decode(&rows).map_err(|error| io::Error::other(format!("{}: {error}", table.name)))?;
         let mut changes = Vec::with_capacity(images.len());
         for (before, after) in images {
-            changes.push(RowChange {
+            let change = RowChange {
                 table: Arc::clone(table),
                 before,
                 after,
                 repeats_cascades,
                 is_lenient: *is_lenient,
-            });
+            };
+            if self.logs_cascades {
+                // The source logs its cascades as changes without foreign key checks.
+                changes.extend(self.txn.cascaded.correct(change, !has_checks));
+            } else {
+                changes.push(change);
+            }
         }
         self.items.push(Item::Rows(changes));
         self.txn.has_rows = true;
@@ -443,9 +490,30 @@ impl Reader {
     }
 
     fn statement(&mut self, statement: LoggedStatement) {
-        let changed = match statement.effect(&self.targets.schema.scope) {
+        let scope = &self.targets.schema.scope;
+        let mut effect = statement.effect(scope);
+        let mut is_skipped = false;
+        if matches!(effect, Effect::Refused(_)) && !self.targets.emptied.is_empty() {
+            match statement.effect(&self.targets.without_emptied().scope) {
+                Effect::Nothing => {
+                    effect = Effect::Definition(statement.followed_objects(scope));
+                    is_skipped = true;
+                }
+                Effect::IndirectWrite => effect = Effect::IndirectWrite,
+                _ => {}
+            }
+        }
+        let subject = self.temporary_tables.observe(&statement, &effect, scope);
+        if subject == Subject::Temporary {
+            return;
+        }
+        let changed = match effect {
             Effect::Definition(changed) => Some(changed),
             Effect::Accounts => None,
+            Effect::IndirectWrite if !self.txn.is_ignored() => {
+                self.txn.indirect_write = Some(statement);
+                return;
+            }
             effect => return self.other_statement(effect, &statement),
         };
         if self.txn.has_rows {
@@ -459,6 +527,8 @@ impl Reader {
         self.items.push(Item::Barrier(Box::new(Barrier {
             statement,
             changed,
+            is_skipped,
+            subject,
             id,
             position: self.next.clone(),
             reply,
@@ -492,7 +562,11 @@ impl Reader {
                 self.host.note(format!("skipped: {}", statement.excerpt()))
             }
             Effect::Refused(reason) => self.refuse(format!("{}: {reason}", statement.excerpt())),
-            Effect::Definition(_) | Effect::Accounts | Effect::Unknown | Effect::Nothing => {}
+            Effect::Definition(_)
+            | Effect::Accounts
+            | Effect::IndirectWrite
+            | Effect::Unknown
+            | Effect::Nothing => {}
         }
     }
 }

@@ -6,7 +6,7 @@
 //! The copy runs in *rounds*. Each takes a snapshot, applies the log up to it, copies what is missing, and
 //! applies the log up to its current end. Schema changes in the log are not applied: they void the tables
 //! that they concern. A round that meets none after its snapshot has read valid definitions, and completes
-//! the copy.
+//! the copy. Only then are the tables published that have been loaded in [`ranges`].
 
 use mysql_async::prelude::Queryable;
 use rutile_parser::ast::quote_name as quoted;
@@ -16,6 +16,7 @@ use rutile_transfer::error::{Error, Result};
 use super::context::{Job, Targets};
 use super::progress::CopiedTables;
 use super::{accounts, apply, ranges};
+use crate::binlog::statement::{Changed, LoggedStatement};
 use crate::definitions::{self, Definition, DefinitionReader, Object, ObjectKind};
 use crate::schema::Schema;
 use crate::snapshot::Snapshot;
@@ -33,10 +34,43 @@ pub async fn run(job: &Job) -> Result<()> {
     if let Some(name) = job.scope.missing_database(&databases).filter(|_| job.position().is_none()) {
         return Err(Error::Import(format!("{} has no database {name}", job.source.server.address())));
     }
+    if job.position().is_none() {
+        let objects = definitions::list(&mut conn, &databases).await?;
+        let tables: Vec<_> = objects.iter().filter_map(Object::table).collect();
+        let mut warnings = job.scope.check_filter(&job.definition.settings.tables, &tables)?;
+        warnings.extend(job.scope.divided_foreign_keys(&mut conn).await?);
+        for warning in warnings {
+            job.host.note(warning);
+        }
+    }
     drop(conn);
+    job.host.roll_back_ranges().await.map_err(Error::Connection)?;
     let mut has_restarted = false;
     while !round(job, &mut has_restarted).await? {}
     Ok(())
+}
+
+/// Returns the objects whose definitions a statement changes: those that it names, and the children whose
+/// foreign keys follow a renaming.
+pub async fn changed_objects(
+    job: &Job,
+    statement: &LoggedStatement,
+    named: &[Changed],
+) -> Result<Vec<Changed>> {
+    let scope = &job.scope;
+    let schema = Schema::read(&mut job.connect().await?, scope).await?;
+    let mut changed = named.to_vec();
+    for table in schema.tables() {
+        let follows_renaming = table.foreign_keys.iter().any(|key| {
+            let is_parent =
+                |object: &Changed| matches!(object, Changed::Table(name) if scope.key(name) == scope.key(&key.parent));
+            named.iter().any(is_parent) && statement.may_rename(named, &key.parent_columns)
+        });
+        if follows_renaming {
+            changed.push(Changed::Table(table.name.clone()));
+        }
+    }
+    Ok(changed)
 }
 
 /// Applies the log up to a position, or its end. Returns whether it has met nothing that voids a part of the
@@ -81,10 +115,10 @@ async fn round(job: &Job, has_restarted: &mut bool) -> Result<bool> {
 
     let mut source = job.source.connect().await?;
     let databases = job.scope.source_databases(&mut source).await?;
-    let objects = definitions::list(&mut source, &databases).await?;
+    let objects = definitions::list_followed(&mut source, &databases, &job.scope).await?;
     let systems = definitions::spatial_systems(&job.source, &mut source).await?;
     drop(source);
-    let mut early = read_definitions(job, &objects, &kept.schema).await?;
+    let mut early = read_definitions(job, &objects, Some(&kept.schema)).await?;
     // Triggers would prevent bulk loads, and views and routines are of no use without rows.
     let late =
         early.split_off(early.partition_point(|definition| definition.object.kind <= ObjectKind::Table));
@@ -99,20 +133,29 @@ async fn round(job: &Job, has_restarted: &mut bool) -> Result<bool> {
     definitions::create_all(&mut copy, early).await?;
     let schema = Schema::read(&mut copy, &job.scope).await?;
     drop(copy);
-    job.check_cascades(&schema)?;
+    if let Err(refusal) = job.check_cascades(&schema) {
+        // A job that has copied nothing leaves nothing behind, so that it can be replaced.
+        if job.copied_tables().is_empty() {
+            clear(job, &kept).await?;
+            job.progress.lock().position = None;
+            job.save().await?;
+        }
+        return Err(refusal);
+    }
     let mut tables = Vec::new();
     for object in objects.into_iter().filter(|object| object.kind == ObjectKind::Table) {
         let table = schema.get(&object.name).cloned();
         let table = table.ok_or_else(|| Error::Import(format!("{} has not been created", object.name)))?;
         tables.push((object, table));
     }
-    ranges::copy(job, conns, tables).await?;
+    ranges::copy(job, conns, &schema, tables, None).await?;
     let is_undisturbed = catch_up(job, None, has_restarted).await?;
     let copied = job.copied_tables();
     if !is_undisturbed || !schema.tables().iter().all(|table| copied.is_complete(table)) {
         return Ok(false);
     }
 
+    ranges::publish(job, &schema).await?;
     let mut copy = job.connect().await?;
     for note in definitions::create_all(&mut copy, late).await? {
         job.host.note(note);
@@ -128,7 +171,11 @@ async fn round(job: &Job, has_restarted: &mut bool) -> Result<bool> {
 
 /// Reads the definitions of all objects but the tables that the copy has `kept`. Fails with a list of all
 /// that have no translation.
-async fn read_definitions(job: &Job, objects: &[Object], kept: &Schema) -> Result<Vec<Definition>> {
+pub async fn read_definitions(
+    job: &Job,
+    objects: &[Object],
+    kept: Option<&Schema>,
+) -> Result<Vec<Definition>> {
     let mut reader = DefinitionReader::open(&job.source).await?;
     let names = job.scope.names();
     let mut definitions = Vec::new();
@@ -138,7 +185,7 @@ async fn read_definitions(job: &Job, objects: &[Object], kept: &Schema) -> Resul
             ObjectKind::Table | ObjectKind::View => names.add(&object.name)?,
             _ => {}
         }
-        if object.kind != ObjectKind::Table || kept.get(&object.name).is_none() {
+        if object.kind != ObjectKind::Table || kept.is_none_or(|kept| kept.get(&object.name).is_none()) {
             definitions.extend(reader.read(object).await?);
         }
     }

@@ -3,24 +3,30 @@
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use rutile_mariadb::{Context, Ignored, Report};
-use rutile_parser::ast::quote_name as quoted;
+use rutile_parser::ast::{Statement, quote_name as quoted};
 use rutile_schema::model::replica::StatementId;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::TableName;
 use rutile_transfer::remote::{error_code, literal};
 
 use super::context::Job;
+use super::repeatable;
 use crate::binlog::statement::{Changed, LoggedStatement};
 use crate::source::{Flavor, text};
+use crate::zone::{SYSTEM, ZoneName};
 
 /// The number of ordinals of one logged statement, whose translation can have several. The last of them has
 /// the last one.
 const PARTS_MAX: u32 = 1024;
 const UNKNOWN_DATABASE: u16 = 1049;
 const UNKNOWN_TABLE: u16 = 1146;
+const UNKNOWN_TRIGGER: u16 = 1360;
 const UNKNOWN_EVENT: u16 = 1539;
 /// The `lower_case_table_names` that ignores letter case, but keeps it.
 const KEEPS_CASE: u64 = 2;
+/// The settings that affect computed values, but may not be logged. A session most likely had the global ones.
+const UNLOGGED_SETTINGS: [&str; 4] =
+    ["block_encryption_mode", "default_week_format", "div_precision_increment", "lc_time_names"];
 
 /// Runs a statement, or the parts of it that have not taken effect yet.
 pub async fn apply(
@@ -41,11 +47,22 @@ pub async fn apply(
     if job.scope.merges_names() {
         check_letter_case(job, &mut conn, changed).await?;
     }
-    let parts = match job.source.flavor {
-        Flavor::Mariadb => translate(job, &mut conn, statement).await?,
+    let mut report = Report::default();
+    let mut parts = match job.source.flavor {
+        Flavor::Mariadb => translate(&mut conn, statement, &mut report).await?,
         Flavor::Mysql => vec![statement.without(Ignored::by_mysql(job.source.version))],
         Flavor::Rutile => vec![statement.without(Ignored::default())],
     };
+    if job.source.flavor != Flavor::Rutile {
+        for part in std::mem::take(&mut parts) {
+            let stripped = statement.without_file_clauses(&part);
+            report.add(&stripped);
+            parts.extend(stripped.statements);
+        }
+    }
+    for line in report.translations() {
+        job.host.note(line);
+    }
     if !statement.database.is_empty() {
         // The database may not be followed, or may be the one that is being created.
         tolerate(conn.query_drop(format!("USE {}", quoted(&statement.database))).await, UNKNOWN_DATABASE)?;
@@ -55,20 +72,67 @@ pub async fn apply(
     if logs_if_on || job.source.variable("explicit_defaults_for_timestamp") == "OFF" {
         conn.query_drop("SET explicit_defaults_for_timestamp = OFF").await?;
     }
-    conn.query_drop(statement.setup(matches!(changed, [Changed::Program(_), ..]))).await?;
+    let is_program = matches!(changed, [Changed::Program(_), ..]);
+    let system_zone = set_time_zone(job, &mut conn, statement, is_program).await?;
+    for name in UNLOGGED_SETTINGS {
+        if let Some(value) = job.source.variables.get(name) {
+            let value = if value.parse::<u64>().is_ok() { value.clone() } else { literal(value) };
+            conn.query_drop(format!("SET {name} = {value}")).await?;
+        }
+    }
+    conn.query_drop(statement.setup(is_program)).await?;
     for (index, part) in parts.iter().enumerate() {
         let name = part_id(if index + 1 == parts.len() { PARTS_MAX - 1 } else { index as u32 });
         if is_applied(&name) {
             continue;
         }
+        if let Some(Statement::AlterTable(alter)) = statement.parse_part(part) {
+            // The other session has the character set and the `sql_mode` of the statement.
+            repeatable::check(
+                &alter,
+                statement,
+                system_zone.as_ref(),
+                &job.source,
+                &mut job.connect().await?,
+            )
+            .await?;
+        }
         job.host.name_statement(Some(name.clone()));
         let result = conn.query_drop(part.as_slice()).await;
         job.host.name_statement(None);
+        // The trigger of a table that is not followed has no place in the copy.
+        let may_be_filtered = job.scope.filters_tables() && matches!(changed, [Changed::Program(_)]);
+        let is_filtered = |error: &mysql_async::Error| {
+            may_be_filtered && [UNKNOWN_TABLE, UNKNOWN_TRIGGER].contains(&error_code(error))
+        };
+        let result = result.or_else(|error| if is_filtered(&error) { Ok(()) } else { Err(error) });
         // An event that had expired by the time of its creation here was never stored.
         tolerate(result, UNKNOWN_EVENT)?;
         job.progress.lock().statement = Some(name);
     }
     Ok(())
+}
+
+/// Gives a session the time zone of a statement. If that is the source's `SYSTEM`, returns its name on the copy.
+async fn set_time_zone(
+    job: &Job,
+    copy: &mut Conn,
+    statement: &LoggedStatement,
+    is_program: bool,
+) -> Result<Option<ZoneName>> {
+    // An event keeps the zone of its session, even if its definition has not used it.
+    let default = is_program.then(|| job.source.variable("time_zone"));
+    let Some(logged) = statement.status.time_zone.as_deref().or(default) else { return Ok(None) };
+    let mut system_zone = None;
+    if logged.eq_ignore_ascii_case(SYSTEM) {
+        system_zone = Some(job.source_zone.name_on(copy).await?);
+    }
+    if let Some(warning) = system_zone.as_ref().and_then(ZoneName::warning) {
+        job.host.note(warning);
+    }
+    let name = system_zone.as_ref().map_or(logged, |zone| &zone.name);
+    copy.query_drop(format!("SET time_zone = {}", literal(name))).await?;
+    Ok(system_zone)
 }
 
 fn tolerate(result: mysql_async::Result<()>, code: u16) -> Result<()> {
@@ -79,7 +143,11 @@ fn tolerate(result: mysql_async::Result<()>, code: u16) -> Result<()> {
 }
 
 /// Translates a statement of MariaDB, and reports what that changes.
-async fn translate(job: &Job, copy: &mut Conn, statement: &LoggedStatement) -> Result<Vec<Vec<u8>>> {
+async fn translate(
+    copy: &mut Conn,
+    statement: &LoggedStatement,
+    report: &mut Report,
+) -> Result<Vec<Vec<u8>>> {
     let mut collation = String::new();
     let mut table = None;
     if let Some(subject) = rutile_mariadb::subject(&statement.text, statement.context()) {
@@ -104,11 +172,7 @@ async fn translate(job: &Job, copy: &mut Conn, statement: &LoggedStatement) -> R
     };
     let translation = rutile_mariadb::translate(&statement.text, context)
         .map_err(|refusal| Error::Import(refusal.reason))?;
-    let mut report = Report::default();
     report.add(&translation);
-    for line in report.translations() {
-        job.host.note(line);
-    }
     Ok(translation.statements)
 }
 

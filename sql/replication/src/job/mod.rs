@@ -7,12 +7,19 @@ mod accounts;
 mod apply;
 mod batch;
 mod binlog;
+mod cascades;
 mod context;
+mod conversions;
 mod copy;
 mod ddl;
 mod progress;
 mod ranges;
+mod recopy;
+mod repeatable;
+mod temporary;
+mod writes;
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,6 +37,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time without an answer from the source that ends the attempt. What has been received is applied meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Time over which the rate of the copy is averaged.
+const RATE_WINDOW: Duration = Duration::from_secs(30);
 /// Interval between searches for a writable server, while the source is read-only.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -62,6 +71,7 @@ async fn work(job: &Job) -> Result<()> {
     } else {
         Box::pin(copy::run(job)).await?;
     }
+    Box::pin(recopy::run(job)).await?;
     Box::pin(apply::catch_up(job, None)).await.map(drop)
 }
 
@@ -88,7 +98,9 @@ async fn monitor(job: &Job) -> Error {
     let mut conn = None;
     let mut previous = None::<Sample>;
     let mut answered_at = Instant::now();
+    let mut counts = VecDeque::new();
     loop {
+        report_rate(job, &mut counts);
         let sampled = tokio::time::timeout(SAMPLE_TIMEOUT, sample(&job.source, conn.take())).await;
         if let Ok(Ok((kept, current))) = sampled {
             report(job, previous.as_ref(), &current);
@@ -105,6 +117,19 @@ async fn monitor(job: &Job) -> Error {
         }
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
+}
+
+/// Updates the rate of the copy. `counts` holds the number of copied rows at recent times.
+fn report_rate(job: &Job, counts: &mut VecDeque<(Instant, u64)>) {
+    let is_copying = !job.is_copied() || job.is_recopying();
+    let mut report = job.report.lock();
+    let copied_rows = report.copied_rows;
+    // The count falls when a table has to begin again.
+    counts.retain(|(time, rows)| is_copying && time.elapsed() < RATE_WINDOW && *rows <= copied_rows);
+    report.copy_rows_per_s = counts
+        .front()
+        .map_or(0, |(time, rows)| ((copied_rows - rows) as f64 / time.elapsed().as_secs_f64()) as u64);
+    counts.push_back((Instant::now(), copied_rows));
 }
 
 /// Updates the report. The lag is 0 if the previous sample has been applied, and the source is read-only if

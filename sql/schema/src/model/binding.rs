@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use rutile_error::{Error, Result};
-use rutile_parser::text::hint_transfer::{with_hints_of, without_hints};
-use rutile_parser::{Digest, NameCase, ParseOptions, digest};
+use rutile_parser::text::hint_transfer::{plain_digest, with_hints_of, without_hints};
+use rutile_parser::{NameCase, ParseOptions, digest};
 
 /// A binding of hints to one statement digest in one database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,11 +60,6 @@ impl Binding {
     fn is_for(&self, case: NameCase, database: &str, digest: &[u8; 32]) -> bool {
         self.digest == *digest && case.same_database(&self.database, database)
     }
-}
-
-/// Returns the digest used to match bindings: the digest of the statement without its hints.
-pub fn plain_digest(sql: impl AsRef<[u8]>, options: ParseOptions) -> [u8; 32] {
-    Digest::new(&without_hints(sql.as_ref(), options), options).hash()
 }
 
 impl Bindings {

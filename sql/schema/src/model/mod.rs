@@ -235,7 +235,7 @@ pub struct TableInfo {
     /// The triggers. Triggers with the same event and timing fire in this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub triggers: Vec<Arc<StoredProgram>>,
-    /// Marks a table in an [old form](old_form), which is refused. It is false in every table that is in use,
+    /// Marks a table in an old form, which is refused. It is false in every table that is in use,
     /// but must be written nevertheless, because release 0.5.0 takes a missing field for true.
     #[serde(default = "old_form::unrecorded_letter_case")]
     pub has_old_letter_case: bool,
@@ -243,6 +243,9 @@ pub struct TableInfo {
     /// before an EXCHANGE PARTITION.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_instant_columns: bool,
+    /// Whether the replication job is loading the table in ranges. Only that job can use it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unpublished: bool,
 }
 
 /// A multi-step change of a table. A table has at most one such change at a time, and one server runs it.
@@ -313,6 +316,7 @@ impl TableInfo {
             triggers: Vec::new(),
             has_old_letter_case: false,
             has_instant_columns: false,
+            is_unpublished: false,
         }
     }
 
@@ -404,6 +408,12 @@ impl TableInfo {
     /// Whether this index has no entries of its own because its columns are the handle.
     pub fn is_clustered(&self, index: &IndexInfo) -> bool {
         index.primary && self.handle != HandleKind::Hidden
+    }
+
+    /// Returns whether the table is still being filled by its creator or by the replication job. Its rows may
+    /// be incomplete, so backups, the binary log and the recycle bin ignore it.
+    pub fn is_being_filled(&self) -> bool {
+        self.is_unpublished || self.change.is_some_and(|change| change.creates)
     }
 
     /// Returns the change that rolls back a table change that has not modified the definition.

@@ -249,7 +249,7 @@ mod tests {
     use std::collections::{BTreeMap, VecDeque};
 
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rutile_parser::ast::ReferentialAction;
     use rutile_types::Collation;
 

@@ -38,7 +38,9 @@ impl NameHash {
 pub enum TableKey {
     /// A multi-step change is in progress.
     Changing,
-    /// The table is in an [old form](super::old_form).
+    /// [`TableInfo::is_unpublished`]
+    Unpublished,
+    /// The table is in an old form.
     OldForm,
     /// The table has a TTL, even a disabled one.
     Expiring,
@@ -95,6 +97,7 @@ pub fn folded_name(name: &str) -> String {
 pub(super) fn keys_of(database: &DatabaseInfo, table: &TableInfo) -> Vec<TableKey> {
     let mut keys = vec![TableKey::Version(table.version), TableKey::Name(NameHash::of(&[&table.name]))];
     keys.extend(table.change.is_some().then_some(TableKey::Changing));
+    keys.extend(table.is_unpublished.then_some(TableKey::Unpublished));
     keys.extend(table.is_in_old_form().then_some(TableKey::OldForm));
     keys.extend(table.ttl.is_some().then_some(TableKey::Expiring));
     keys.extend((!is_plain_name(&table.name)).then_some(TableKey::UnusualName));

@@ -12,6 +12,9 @@ pub const PARTIAL_REVOKES: &str = "partial_revokes";
 /// The variable that shows and changes [`StoredVariables::system_zone`].
 pub const SYSTEM_TIME_ZONE: &str = "system_time_zone";
 
+/// The variable in which `rutile migrate cutover` keeps its record.
+pub const CUTOVER: &str = "rutile_cutover";
+
 /// The value that SET has stored for one variable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredVariable {
@@ -35,6 +38,10 @@ pub struct StoredVariables {
     /// The replication job. Like the variables, it is a setting of this cluster, which no backup includes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaJob>,
+    /// The job that a cutover has deleted. With its account, the cluster checks that the former source
+    /// follows. It is stored once release 0.6 is enabled, and no backup includes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_replica: Option<ReplicaJob>,
     /// The name of the cluster's [`SystemZone`]. It is recorded once release 0.6 is enabled, and never
     /// removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -77,6 +84,12 @@ impl StoredVariables {
         self.active
             .iter()
             .any(|stored| stored.name == PARTIAL_REVOKES && stored.value.as_deref() == Some("ON"))
+    }
+
+    /// Returns the record of `rutile migrate cutover`, if there is one.
+    pub fn cutover(&self) -> Option<&str> {
+        let record = self.active.iter().find(|stored| stored.name == CUTOVER)?.value.as_deref();
+        record.filter(|record| !record.is_empty())
     }
 
     /// Returns the value of `mandatory_roles`, if one is stored.

@@ -110,6 +110,14 @@ pub(super) fn indexes_prefix(table: TableId, capacity: usize) -> Vec<u8> {
     prefix(table, INDEX_PREFIX_SEP, capacity)
 }
 
+/// Returns the prefix under which a bulk load lists the keys that it is ingesting into a table. It is that of
+/// an index ID that is never allocated.
+pub fn journal_prefix(table: TableId) -> Vec<u8> {
+    let mut key = indexes_prefix(table, 64);
+    codec::encode_i64(&mut key, i64::MAX);
+    key
+}
+
 /// Returns the key of a row.
 pub fn row_key(table: TableId, handle: &Handle) -> Bytes {
     // `Bytes` takes over a vector without spare capacity more cheaply.

@@ -9,6 +9,7 @@
 //! array     12        size (4 B), count (4 B), offset of each element (4 B), elements
 //! object    13        size (4 B), count (4 B), per member the name offset, value offset
 //!                     and name length (4 B each), names, values
+//! timestamp 14        8 B
 //! ```
 //!
 //! Offsets are relative to the container's tag, so every nested value is itself a valid document. Members are
@@ -35,6 +36,7 @@ const TIME: u8 = 10;
 const OPAQUE: u8 = 11;
 const ARRAY: u8 = 12;
 const OBJECT: u8 = 13;
+const TIMESTAMP: u8 = 14;
 
 /// Size of the header that precedes the offset table of an array or object.
 const HEADER_BYTES: usize = 9;
@@ -70,6 +72,7 @@ pub fn encode(value: &Json, out: &mut Vec<u8>) {
         Json::Double(value) => push_number(out, DOUBLE, value.to_bits()),
         Json::Date(value) => push_number(out, DATE, value.0),
         Json::DateTime(value) => push_number(out, DATETIME, value.0),
+        Json::Timestamp(value) => push_number(out, TIMESTAMP, value.0),
         Json::Time(value) => push_number(out, TIME, value.0 as u64),
         Json::Decimal(value) => push_text(out, DECIMAL, value.to_string().as_bytes()),
         Json::String(value) => push_text(out, STRING, value.as_bytes()),
@@ -250,6 +253,7 @@ impl<'a> JsonView<'a> {
             DOUBLE => Json::Double(f64::from_bits(bits)),
             DATE => Json::Date(Time(bits)),
             DATETIME => Json::DateTime(Time(bits)),
+            TIMESTAMP => Json::Timestamp(Time(bits)),
             TIME => Json::Time(Duration(bits as i64)),
             DECIMAL => Decimal::parse_exact(text()).map_or(Json::Null, Json::Decimal),
             STRING => Json::String(text().to_owned()),

@@ -9,6 +9,7 @@ mod print;
 pub mod scalar;
 pub mod schema;
 pub mod size;
+pub mod typed;
 
 use std::cmp::Ordering;
 
@@ -33,6 +34,8 @@ pub enum Json {
     String(String),
     Date(Time),
     DateTime(Time),
+    /// A DATETIME that MySQL has taken from a TIMESTAMP column. Only [`typed`] JSON creates one.
+    Timestamp(Time),
     Time(Duration),
     /// A value of a SQL type that has no JSON representation: the MySQL type code and the raw bytes.
     Opaque(u8, Vec<u8>),
@@ -74,6 +77,7 @@ impl Json {
             Json::String(_) => "STRING",
             Json::Date(_) => "DATE",
             Json::DateTime(_) => "DATETIME",
+            Json::Timestamp(_) => "TIMESTAMP",
             Json::Time(_) => "TIME",
             Json::Opaque(16, _) => "BIT",
             Json::Opaque(15 | 249..=254, _) => "BLOB",

@@ -35,7 +35,7 @@ pub fn sort_key(value: &Json, out: &mut Vec<u8>) {
         Json::Bool(v) => out.extend_from_slice(&[6, u8::from(*v)]),
         Json::Date(v) => push_bits(7, v.0, out),
         Json::Time(v) => push_bits(8, v.0 as u64 ^ 1 << 63, out),
-        Json::DateTime(v) => push_bits(9, v.0, out),
+        Json::DateTime(v) | Json::Timestamp(v) => push_bits(9, v.0, out),
         Json::Opaque(tp, bytes) => {
             let rank = match tp {
                 16 => 11,

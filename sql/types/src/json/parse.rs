@@ -1,6 +1,6 @@
 //! JSON text parser. Error messages match those of RapidJSON, which MySQL uses.
 
-use super::Json;
+use super::{Json, typed};
 
 /// Maximum nesting depth of a document.
 pub const DEPTH_MAX: usize = 100;
@@ -21,7 +21,16 @@ type Result<T> = std::result::Result<T, JsonParseError>;
 ///
 /// Fails on a syntax error or if the document is nested too deeply.
 pub fn parse(text: &str) -> Result<Json> {
-    parse_with(text, Json::object)
+    parse_with(text, Json::object, false)
+}
+
+/// Parses a document in [typed JSON](super::typed).
+///
+/// # Errors
+///
+/// Fails like [`parse`], and on a value that is not of the type that precedes it.
+pub fn parse_typed(text: &str) -> Result<Json> {
+    parse_with(text, Json::object, true)
 }
 
 /// Like [`parse`], but keeps object members in source order, including duplicates.
@@ -30,11 +39,11 @@ pub fn parse(text: &str) -> Result<Json> {
 ///
 /// Fails on a syntax error or if the document is nested too deeply.
 pub fn parse_preserving_order(text: &str) -> Result<Json> {
-    parse_with(text, Json::Object)
+    parse_with(text, Json::Object, false)
 }
 
-fn parse_with(text: &str, object: fn(Vec<(String, Json)>) -> Json) -> Result<Json> {
-    let mut parser = JsonParser { text: text.as_bytes(), pos: 0, object };
+fn parse_with(text: &str, object: fn(Vec<(String, Json)>) -> Json, is_typed: bool) -> Result<Json> {
+    let mut parser = JsonParser { text: text.as_bytes(), pos: 0, object, is_typed };
     parser.skip_whitespace();
     if parser.peek().is_none() {
         return Err(JsonParseError::Syntax("The document is empty.", parser.pos));
@@ -53,6 +62,7 @@ struct JsonParser<'a> {
     text: &'a [u8],
     pos: usize,
     object: fn(Vec<(String, Json)>) -> Json,
+    is_typed: bool,
 }
 
 impl JsonParser<'_> {
@@ -92,8 +102,30 @@ impl JsonParser<'_> {
             Some(b't') => self.word("true", Json::Bool(true)),
             Some(b'f') => self.word("false", Json::Bool(false)),
             Some(b'-' | b'0'..=b'9') => self.number(),
+            Some(b'A'..=b'Z') if self.is_typed => self.tagged_value(),
             _ => self.syntax_error("Invalid value."),
         }
+    }
+
+    /// Consumes the ASCII characters that meet a condition, and returns them.
+    fn take_while(&mut self, condition: fn(&u8) -> bool) -> String {
+        let taken = self.text[self.pos..].iter().copied().take_while(condition);
+        let taken: String = taken.map(char::from).collect();
+        self.pos += taken.len();
+        taken
+    }
+
+    /// Parses the name of a type, and the scalar after it.
+    fn tagged_value(&mut self) -> Result<Json> {
+        let start = self.pos;
+        let tag = self.take_while(u8::is_ascii_uppercase);
+        self.skip_whitespace();
+        let text = if self.eat(b'"') {
+            self.string()?
+        } else {
+            self.take_while(|byte| matches!(byte, b'-' | b'.' | b'0'..=b'9'))
+        };
+        typed::tagged_value(&tag, &text).ok_or(JsonParseError::Syntax("Invalid value.", start))
     }
 
     fn word(&mut self, word: &str, value: Json) -> Result<Json> {
@@ -250,7 +282,10 @@ impl JsonParser<'_> {
         }
         let text = std::str::from_utf8(&self.text[start..self.pos]).unwrap_or_default();
         if is_integer {
-            if let Ok(number) = text.parse() {
+            // MySQL makes an integer unsigned if it needs more than 32 bits.
+            if let Ok(number) = text.parse()
+                && (self.is_typed || number <= i64::from(u32::MAX))
+            {
                 return Ok(Json::Int(number));
             }
             if let Ok(number) = text.parse() {

@@ -8,6 +8,9 @@ use rutile_base::checkpoint::checkpoint;
 use super::Json;
 use crate::number::format_f64;
 
+/// The number of bytes that MySQL encodes as one line of Base64.
+const BASE64_LINE_BYTES: usize = 57;
+
 impl fmt::Display for Json {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         checkpoint(1);
@@ -59,10 +62,12 @@ fn unquoted(value: &Json) -> String {
     match value {
         Json::String(text) => text.clone(),
         Json::Date(date) => date.format_date(),
-        Json::DateTime(time) => time.format_datetime(6),
+        Json::DateTime(time) | Json::Timestamp(time) => time.format_datetime(6),
         Json::Time(time) => time.format(6),
         Json::Opaque(tp, bytes) => {
-            format!("base64:type{tp}:{}", base64::engine::general_purpose::STANDARD.encode(bytes))
+            let encode = |line| base64::engine::general_purpose::STANDARD.encode(line);
+            let lines: Vec<String> = bytes.chunks(BASE64_LINE_BYTES).map(encode).collect();
+            format!("base64:type{tp}:{}", lines.join("\n"))
         }
         other => other.to_string(),
     }

@@ -63,7 +63,7 @@ pub fn to_double(value: &Json) -> Option<f64> {
 #[must_use]
 pub fn to_time(value: &Json) -> Option<Time> {
     match value {
-        Json::Date(value) | Json::DateTime(value) => Some(*value),
+        Json::Date(value) | Json::DateTime(value) | Json::Timestamp(value) => Some(*value),
         _ => None,
     }
 }

@@ -35,7 +35,7 @@ fn body(value: &Json) -> usize {
         Json::UInt(value) => integer([u16::try_from(*value).is_ok(), u32::try_from(*value).is_ok()]),
         Json::Double(_) => 8,
         Json::String(value) => length_prefixed(value.len()),
-        Json::Date(_) | Json::DateTime(_) | Json::Time(_) => 1 + length_prefixed(8),
+        Json::Date(_) | Json::DateTime(_) | Json::Timestamp(_) | Json::Time(_) => 1 + length_prefixed(8),
         Json::Decimal(value) => {
             let scale = usize::from(value.scale());
             let int_digits = (value.precision() as usize).saturating_sub(scale);

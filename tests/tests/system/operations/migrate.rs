@@ -9,11 +9,11 @@ use super::machines::{MariaDb, MySql, Shell, expect_contains, expect_failure, so
 
 pub(super) const PASSWORD: &str = "never-shown";
 
-/// Creates the account that a migration needs, which has neither SUPER nor RELOAD.
+/// Creates the account that the guide documents, which has neither SUPER nor RELOAD.
 pub(super) fn create_mover(port: u16) -> Result<()> {
-    let privileges = "SELECT, SHOW VIEW, TRIGGER, EVENT, LOCK TABLES, REPLICATION SLAVE, REPLICATION CLIENT";
-    sql(port, &format!("CREATE USER mover IDENTIFIED BY '{PASSWORD}'; GRANT {privileges} ON *.* TO mover"))
-        .map(drop)
+    let guide = std::fs::read_to_string(source("docs/migrating-from-mysql.md"))?;
+    let grant = guide.lines().find_map(|line| line.strip_prefix("mysql> GRANT ")).unwrap_or_default();
+    sql(port, &format!("CREATE USER mover IDENTIFIED BY '{PASSWORD}'; GRANT {grant}")).map(drop)
 }
 
 pub(super) fn start_mariadb(shell: &Shell) -> Result<MariaDb> {

@@ -52,6 +52,10 @@ fn mariadb_with_a_log() -> Result<()> {
         "USE wp; CREATE SEQUENCE numbers; CREATE TABLE tokens (token UUID) ENGINE = MyISAM;
          DELETE FROM wp_posts WHERE ID = 7 RETURNING ID; DELETE FROM wp_posts WHERE ID = 8 RETURNING ID;
          XA START 'x'; DELETE FROM wp_posts; XA END 'x'; XA PREPARE 'x'; XA ROLLBACK 'x';
+         CREATE TABLE authors (id INT PRIMARY KEY); SELECT * FROM authors;
+         CREATE TABLE unused (token UUID);
+         CREATE TABLE books (author INT, FOREIGN KEY (author) REFERENCES authors (id));
+         CREATE TABLE photos (author INT, FOREIGN KEY (author) REFERENCES authors (id) ON DELETE CASCADE);
          SET GLOBAL binlog_format = MIXED",
     )?;
     let cluster = Playground::start()?;
@@ -59,9 +63,14 @@ fn mariadb_with_a_log() -> Result<()> {
         cluster.ports.sql,
         "CREATE DATABASE wp; CREATE TABLE wp.mine (id INT); SET GLOBAL div_precision_increment = 9",
     )?;
-    let report =
-        problems(&shell, port, &format!("--log general.log --server 127.0.0.1:{}", cluster.ports.sql))?;
+    expect_failure(check(&shell, port, "--include wp.autors"), "have no table wp.autors")?;
+    let options =
+        format!("--log general.log --exclude wp.authors,wp.unused --server 127.0.0.1:{}", cluster.ports.sql);
+    let report = problems(&shell, port, &options)?;
+    ensure!(!report.contains("wp.unused") && !report.contains("doesn't exist"), "{report}");
     for words in [
+        "warning: wp.books refers to wp.authors, and only one of them is followed",
+        "problem: wp.photos has a cascading foreign key to wp.authors",
         "numbers",
         "problem: run 2 times",
         "two-phase XA transactions;",
@@ -69,6 +78,7 @@ fn mariadb_with_a_log() -> Result<()> {
         "wp.tokens.token (uuid becomes",
         "wp.tokens (MyISAM)",
         "to be empty: wp",
+        "the source lacks these accounts of the cluster: 'root'@'%'",
         "SET GLOBAL div_precision_increment = 4;",
     ] {
         expect_contains(&report, words)?;

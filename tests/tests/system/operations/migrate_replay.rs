@@ -1,6 +1,6 @@
 //! `rutile migrate replay`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 
@@ -13,6 +13,7 @@ const WORKLOAD: &str = "USE blog; SET NAMES utf8mb4 COLLATE utf8mb4_unicode_520_
     SELECT id || '', NOW() FROM posts WHERE title = @wanted OR title = 'secret<';
     SELECT SQL_CALC_FOUND_ROWS id FROM posts ORDER BY day DESC LIMIT 0, 2; SELECT FOUND_ROWS();
     SELECT id FROM posts ORDER BY place; SELECT RAND(), VERSION(); SELECT 1 AS `<script>`;
+    SELECT id, twice(place) AS doubled FROM posts;
     SELECT bump(); SELECT * FROM bumping; SET @n = bump(); UPDATE hits SET n = n + 1; SELECT GET_LOCK('a', 0)";
 
 #[test]
@@ -29,13 +30,14 @@ fn replay_finds_planted_differences_and_leaves_the_source_alone() -> Result<()> 
     create_mover(from)?;
     sql(
         from,
-        "GRANT EXECUTE ON *.* TO mover; SET GLOBAL log_bin_trust_function_creators = ON; CREATE DATABASE blog; USE blog;
+        "SET GLOBAL log_bin_trust_function_creators = ON; CREATE DATABASE blog; USE blog;
          CREATE TABLE posts (id INT PRIMARY KEY, title TEXT, day DATE, place INT, KEY (day));
          INSERT INTO posts SELECT seq, 'secret', '2020-01-01', seq FROM seq_1_to_5;
          CREATE TABLE hits (n INT) ENGINE = MyISAM; INSERT INTO hits VALUES (0);
          DELIMITER //
          CREATE FUNCTION bump() RETURNS INT BEGIN UPDATE hits SET n = n + 1; RETURN 1; END//
          DELIMITER ;
+         CREATE FUNCTION twice(n INT) RETURNS INT RETURN 2 * n;
          CREATE VIEW bumping AS SELECT bump() AS b",
     )?;
     sql(from, &format!("SET GLOBAL general_log_file = '{general}', GLOBAL slow_query_log_file = '{slow}'"))?;
@@ -60,7 +62,17 @@ fn replay_finds_planted_differences_and_leaves_the_source_alone() -> Result<()> 
     migrate(&shell, to, "stop")?;
     sql(to, "ADMIN ALLOW REPLICA WRITES; UPDATE blog.posts SET place = 9 WHERE id = 1")?;
     migrate(&shell, to, "start")?;
-    expect_failure(migrate(&shell, to, &format!("replay {slow}")), "different order: 1")?;
+    let report =
+        migrate(&shell, to, &format!("replay {slow} --show-data")).err().context("nothing differs")?;
+    for words in [
+        "different order: 1",
+        "in row 1, column id is '1' on the source and '2' on Rutile",
+        "in the row (id = '1'), column doubled is '2' on the source and '18' on Rutile",
+    ] {
+        expect_contains(&format!("{report:#}"), words)?;
+    }
+    sql(from, "REVOKE EXECUTE ON *.* FROM mover")?;
+    expect_failure(migrate(&shell, to, &format!("replay {slow}")), "the source's account needs EXECUTE")?;
 
     let entry =
         "# User@Host: a[a] @ h []  Id: 1\nSET timestamp=1;\nSELECT id FROM posts LIMIT 1 ROWS EXAMINED 9;\n";

@@ -28,6 +28,8 @@ fn finds_planted_differences(shell: &Shell, from: u16, token: &str) -> Result<()
     )?;
     migrate(shell, to, &start_arguments(from, "d"))?;
     sql(from, "INSERT INTO d.kinds (id, f, j) VALUES (3, 0.1, JSON_ARRAY(2.50, 1e0))")?;
+    // This stores -0, which MariaDB shows as 0.
+    sql(from, "UPDATE d.kinds SET f = -1e-50 WHERE id = 3")?;
     expect_contains(&migrate(shell, to, "verify")?, "compared 9 rows in 3 tables: no differences")?;
 
     migrate(shell, to, "discard")?;

@@ -2,8 +2,8 @@
 
 use rutile_parser::ast::quote_name as quoted;
 use sqlparser::ast::{
-    BinaryOperator as Binary, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, UnaryOperator,
-    Value,
+    BinaryOperator as Binary, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, InTarget,
+    UnaryOperator, Value,
 };
 
 /// Quotes a string literal.
@@ -44,7 +44,7 @@ pub fn to_mysql(expr: &Expr) -> Option<String> {
         },
         Expr::IsNull(expr) => format!("{} IS NULL", to_mysql(expr)?),
         Expr::IsNotNull(expr) => format!("{} IS NOT NULL", to_mysql(expr)?),
-        Expr::InList { expr, list: members, negated } => {
+        Expr::In { expr, target: InTarget::List(members), negated, .. } => {
             format!("{} {}IN ({})", to_mysql(expr)?, not(negated), list(members)?)
         }
         // PostgreSQL rewrites IN as `= ANY (ARRAY[…])`.

@@ -11,6 +11,7 @@ const NAMES_MAX: usize = 20;
 pub enum Topic {
     Prerequisites,
     Definitions,
+    Values,
     Accounts,
     Statements,
     Settings,

@@ -6,9 +6,11 @@ mod findings;
 mod objects;
 mod prerequisites;
 mod samples;
-mod settings;
+pub(crate) mod settings;
 mod statements;
+mod values;
 mod way_back;
+pub mod zones;
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -18,7 +20,7 @@ use clap::Args;
 use futures::future::LocalBoxFuture;
 use mysql_async::OptsBuilder;
 use mysql_async::prelude::Queryable;
-use rutile_replication::definitions;
+use rutile_replication::definitions::{self, Object};
 use rutile_replication::scope::Scope;
 use rutile_replication::source::{PACKET_BYTES_MAX, Source};
 use rutile_schema::model::replica::ReplicaSettings;
@@ -26,9 +28,9 @@ use rutile_transfer::error::{Error, Result};
 use rutile_transfer::output::{counted, say};
 use rutile_transfer::remote::{RemoteServer, ServerArgs};
 
-use self::findings::{Findings, Level};
+use self::findings::{Findings, Level, Topic};
 use self::samples::Samples;
-use super::args::SourceArgs;
+use super::args::{FilterArgs, SourceArgs};
 
 /// Options of `rutile migrate check`.
 #[derive(Debug, Clone, Args)]
@@ -36,9 +38,18 @@ pub struct CheckArgs {
     /// The server to check.
     #[command(flatten)]
     pub from: SourceArgs,
+    /// The tables that the job is to follow.
+    #[command(flatten)]
+    pub filter: FilterArgs,
     /// Also try the statements of this slow or general log. Can be repeated.
     #[arg(long, value_name = "FILE")]
     pub log: Vec<PathBuf>,
+    /// Also read all text and JSON, and name the rows that Rutile cannot store.
+    #[arg(long)]
+    pub data: bool,
+    /// With --data, name only the rows that would stop a job which has this option.
+    #[arg(long, requires = "data")]
+    pub accept_changed_text: bool,
     /// Leave out the source's accounts.
     #[arg(long)]
     pub no_accounts: bool,
@@ -63,6 +74,7 @@ pub struct Check {
     settings: ReplicaSettings,
     databases: Vec<String>,
     samples: Samples,
+    reads_rows: bool,
     cluster: Option<RemoteServer>,
 }
 
@@ -72,9 +84,13 @@ impl Check {
         if args.from.source.is_none() {
             return Err(Error::Config("give --source mysql://user@host:port/[database,…]".to_owned()));
         }
-        let mut settings =
-            ReplicaSettings { copies_accounts: !args.no_accounts, ..ReplicaSettings::default() };
+        let mut settings = ReplicaSettings {
+            copies_accounts: !args.no_accounts,
+            accept_changed_text: args.accept_changed_text,
+            ..ReplicaSettings::default()
+        };
         let password = args.from.apply(&mut settings)?.unwrap_or_default();
+        args.filter.apply(&mut settings);
         let (host, port) = settings.addresses().into_iter().next().unwrap_or_default();
         let source = Source::open(&settings, &password, &host, port).await?;
         let scope = Scope::new(&settings, source.name_case(), source.name_case())?;
@@ -95,7 +111,7 @@ impl Check {
             certs: args.certs.clone(),
         });
         let cluster = cluster.as_ref().map(RemoteServer::from_args).transpose()?;
-        Ok(Check { source, scope, settings, databases, samples, cluster })
+        Ok(Check { source, scope, settings, databases, samples, reads_rows: args.data, cluster })
     }
 
     /// Returns the `lower_case_table_names` that the temporary server must have.
@@ -113,11 +129,20 @@ impl Check {
             let mut findings = Findings::default();
             let mut conn = source.connect().await?;
             prerequisites::check_source(source, &self.settings, &mut findings).await?;
-            let objects = definitions::list(&mut conn, databases).await?;
+            let mut objects = definitions::list(&mut conn, databases).await?;
+            let tables: Vec<_> = objects.iter().filter_map(Object::table).collect();
+            let misspelled = scope.check_filter(&self.settings.tables, &tables)?;
+            for warning in misspelled.into_iter().chain(scope.divided_foreign_keys(&mut conn).await?) {
+                findings.add_job_note(Topic::Definitions, &warning);
+            }
+            objects.retain(|object| object.table().is_none_or(|name| scope.selects(&name)));
             prerequisites::check_names(source, scope, &objects, self.cluster.as_ref(), &mut findings).await?;
             let schema =
                 objects::create_definitions(source, scope, &objects, &temporary, &mut findings).await?;
+            values::check(source, &schema, self.reads_rows, &mut findings).await?;
             way_back::check(source, databases, &objects, &schema, &temporary, &mut findings).await?;
+            way_back::check_definers(source, self.cluster.as_ref().unwrap_or(&temporary), &mut findings)
+                .await?;
             settings::compare(source, &temporary, self.cluster.as_ref(), &mut findings).await?;
             if self.settings.copies_accounts {
                 objects::create_accounts(source, scope, &temporary, self.cluster.as_ref(), &mut findings)

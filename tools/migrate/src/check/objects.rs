@@ -73,7 +73,11 @@ pub async fn create_definitions(
     };
     for (view, line) in pending.iter().zip(skipped) {
         if conn.prep(format!("SELECT * FROM {}", view.object.name.quoted())).await.is_ok() {
-            findings.add(Definitions, Problem, format!("{line}; include the databases that it uses"));
+            findings.add(
+                Definitions,
+                Problem,
+                format!("{line}; include the databases and tables that it uses"),
+            );
         } else {
             findings.add(Definitions, Warning, format!("{line}; it does not work on the source either"));
         }
@@ -86,6 +90,15 @@ pub async fn create_definitions(
             let level = if key.cascades() && !source.logs_cascades() { Problem } else { Warning };
             let line = format!("{} has a foreign key to {}; include that database", table.name, key.parent);
             findings.add(Definitions, level, line);
+        }
+        for key in &table.foreign_keys {
+            if key.cascades() && scope.covers(&key.parent.database) && !scope.selects(&key.parent) {
+                let line = format!(
+                    "{} has a cascading foreign key to {}, so follow both tables or neither",
+                    table.name, key.parent
+                );
+                findings.add(Definitions, Problem, line);
+            }
         }
     }
     Ok(schema)

@@ -54,6 +54,39 @@ fn wanted_value(source: &Source, name: &str) -> Option<String> {
     })
 }
 
+/// Returns whether a variable is a limit, and `actual` is no lower than `wanted`.
+fn is_sufficient_limit(name: &str, wanted: &str, actual: &str) -> bool {
+    LIMITS.split(' ').any(|limit| limit == name) && wanted.parse::<u64>().ok() <= actual.parse::<u64>().ok()
+}
+
+/// Lists the variables whose difference applications would notice if they moved from `old` to `new`, each
+/// with both values. The event scheduler is left out, because a cutover sets it.
+pub fn differences(old: &Source, new: &Source) -> Vec<(&'static str, String, String)> {
+    let mut differences = Vec::new();
+    for name in COMPARED.split(' ').chain(LIMITS.split(' ')).filter(|name| *name != "event_scheduler") {
+        let value = |server: &Source| {
+            let value = wanted_value(server, name)?;
+            let modes = server.variable("sql_mode");
+            Some(match name {
+                "time_zone" if value == "SYSTEM" => {
+                    format!("SYSTEM ({})", server.variable("system_time_zone"))
+                }
+                "sql_mode" if modes.split(',').any(|mode| ESSENTIAL_MODES.contains(&mode)) => {
+                    modes.to_owned()
+                }
+                _ => value,
+            })
+        };
+        if let Some((wanted, actual)) = value(old).zip(value(new))
+            && !wanted.eq_ignore_ascii_case(&actual)
+            && !is_sufficient_limit(name, &wanted, &actual)
+        {
+            differences.push((name, wanted, actual));
+        }
+    }
+    differences
+}
+
 /// Reports the differences from the cluster, or from a new one, and gives the temporary server the source's
 /// values.
 pub async fn compare(
@@ -74,7 +107,8 @@ pub async fn compare(
         let Some(wanted) = wanted_value(source, name) else { continue };
         let Some(actual) = values.get(name) else { continue };
         let number = wanted.parse::<u64>().ok();
-        if LIMITS.split(' ').any(|limit| limit == name) && number <= actual.parse::<u64>().ok() {
+        // The source's SYSTEM is not the cluster's, and is compared below.
+        if is_sufficient_limit(name, &wanted, actual) || (name == "time_zone" && wanted == "SYSTEM") {
             continue;
         }
         let value = if number.is_some() { wanted.clone() } else { literal(&wanted) };
@@ -102,12 +136,12 @@ pub async fn compare(
         findings.add(Settings, level, format!("Rutile has no sql_mode {mode}"));
     }
     let own = |name: &str| values.get(name).map_or("", String::as_str);
-    let zone = source.variable("system_time_zone");
-    let own_zone = own("system_time_zone");
-    if source.variable("time_zone") == "SYSTEM" && own("time_zone") == "SYSTEM" && zone != own_zone {
-        let line =
-            format!("the system time zone is {zone} on the source and {own_zone} on Rutile; set time_zone");
+    let zones = super::zones::compare(source, own("time_zone"), own("system_time_zone")).await?;
+    if let Some(line) = zones.difference {
         findings.add(Settings, Warning, line);
+    }
+    if let Some(line) = zones.way_back_obstacle {
+        findings.add(WayBack, Warning, line);
     }
     if cluster.is_some() && own("server_id") == source.variable("server_id") {
         findings.add(WayBack, Problem, "both sides have the same server_id; change one");

@@ -16,6 +16,7 @@ use rutile_replication::scope::Scope;
 use rutile_replication::source::Source;
 use rutile_schema::model::replica::is_system_database;
 use rutile_transfer::error::{Error, Result};
+use rutile_transfer::load::TableName;
 use rutile_transfer::output::counted;
 use rutile_transfer::remote::{RemoteServer, client_error, error_code, literal};
 use rutile_types::SqlMode;
@@ -156,6 +157,9 @@ impl Trial<'_> {
             if (lacks_object || code == UNKNOWN_ROUTINE) && qualifiers(&sample.sql).iter().any(is_other) {
                 return Ok(Outcome::Irrelevant);
             }
+            if missing_table(&reason).is_some_and(|name| !self.scope.selects(&name)) {
+                return Ok(Outcome::Irrelevant);
+            }
             // WordPress, for one, sets the modes that it has read from the server, without the modes that it
             // dislikes.
             let inherited = split_modes(self.source.variable("sql_mode")).1;
@@ -234,6 +238,13 @@ impl Trial<'_> {
         let _ = conn.disconnect().await;
         Ok(result.err().map(|error| (error_code(&error), client_error(&error).to_string())))
     }
+}
+
+/// Returns the table that an error reports as missing.
+fn missing_table(reason: &str) -> Option<TableName> {
+    let name = reason.split_once(": Table '")?.1.strip_suffix("' doesn't exist")?;
+    let (database, table) = name.split_once('.')?;
+    Some(TableName { database: database.to_owned(), table: table.to_owned() })
 }
 
 /// Returns whether Rutile's error for an `unknown` function names the same function as the source's `denial`.

@@ -16,6 +16,7 @@ use super::findings::Findings;
 use super::findings::Level::{Problem, Warning};
 use super::findings::Topic::WayBack;
 use super::settings::modern_name;
+use crate::definers;
 
 /// The name, data type and collation of each column, by table.
 type Columns = BTreeMap<TableName, Vec<[String; 3]>>;
@@ -34,6 +35,15 @@ async fn read_columns(conn: &mut Conn, databases: &[String]) -> Result<Columns> 
         table.push([text(row, 2), data_type, modern_name(&text(row, 4))]);
     }
     Ok(columns)
+}
+
+/// Looks for accounts of the cluster that could define objects which the source cannot apply.
+pub async fn check_definers(source: &Source, cluster: &RemoteServer, findings: &mut Findings) -> Result<()> {
+    // An account that may not read the grant tables is not warned.
+    if let Ok(Some(warning)) = definers::way_back_warning(source, &mut cluster.connect("").await?).await {
+        findings.add(WayBack, Warning, warning);
+    }
+    Ok(())
 }
 
 /// Compares the source's tables with their copies, and checks the source's version and settings.

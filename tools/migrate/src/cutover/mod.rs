@@ -8,10 +8,14 @@
 //!    and the old one's binary log has no later write.
 //! 3. No transaction returns to its origin. One direction is stopped before the other starts, and that starts
 //!    after everything which the first has applied.
+//! 4. The pause reads only what has changed. The record gets a [baseline](crate::verify::Baseline) before the
+//!    fence, and loses it before anything could show a difference that the baseline does not cover. A run
+//!    that finds writes paused continues from it, and any other compares all rows again.
+//! 5. Every connection that the pause needs has just been tried when the fence is set.
 //!
 //! | [`Phase`] at a kill | The next run | `--abort` |
 //! |---|---|---|
-//! | `Begun` | Verifies, fences and drains again | Reopens the old side |
+//! | `Begun` | Compares, fences and drains again | Reopens the old side |
 //! | `Drained` | Goes on if the fence has held, and otherwise returns to `Begun` | Returns to `Begun` first |
 //! | `Opening` | Opens the new side. While that is certainly closed, it acts as in `Drained` | Refused |
 //!
@@ -21,6 +25,7 @@
 mod native;
 mod plan;
 mod record;
+mod revokes;
 mod side;
 mod writes;
 
@@ -29,30 +34,35 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
+use rutile_replication::probe::check_log;
 use rutile_replication::scope::Scope;
 use rutile_replication::source::{Flavor, Source, text};
 use rutile_schema::model::replica::{BinlogPosition, ReplicaSettings, ReplicaState};
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::output::say;
-use rutile_transfer::remote::{ServerArgs, literal};
-use tokio::sync::Mutex;
+use rutile_transfer::remote::{ServerArgs, error_code, literal};
+use tokio::sync::{Mutex, oneshot};
 
 use self::record::{Phase, Record};
 use self::side::{ACCOUNT, Goal, Side};
 use super::args::{CutoverArgs, SourceArgs};
 use super::control::{JobControl, no_job, read_status};
 use super::paired::Migration;
-use super::verify::{Verification, compare_all, compare_changed, compare_unpaired};
+use super::verify::{Baseline, Verification, compare_all, compare_changed, compare_unpaired};
 
-/// Takes the lock of the cutover. The statement waits for as long as the lock of a dead SQL server may last.
-const TAKE_LOCK: &str = "SELECT GET_LOCK('rutile_cutover', 30)";
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+const NOT_SUPPORTED: u16 = 1235;
 const ATTEMPTS_MAX: usize = 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The changed rows are compared before the pause until that takes less than this, or has been done often
 /// enough.
 const ROUND_TIME: Duration = Duration::from_millis(700);
 const ROUNDS_MAX: usize = 5;
+/// Interval between comparisons while an administrator is to set the fence. It exceeds the time for which the
+/// command's own fence waits for locks.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
+/// Duration of such a comparison from which they end, because one that is under way prolongs the pause.
+const REFRESH_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Runs the command.
 pub async fn run(args: &CutoverArgs) -> Result<()> {
@@ -95,6 +105,8 @@ pub async fn check_job_may_start(to: &ServerArgs) -> Result<()> {
              SET GLOBAL rutile_cutover = DEFAULT on the cluster",
             record.address.0, record.address.1
         ))),
+        // The cluster has the only current data.
+        Phase::Begun if record.is_back => Err(Error::Import(unfinished(&record).unwrap_or_default())),
         Phase::Begun | Phase::Done => Ok(()),
     }
 }
@@ -136,12 +148,11 @@ fn now_ms() -> u64 {
 }
 
 async fn attempt(args: &CutoverArgs, is_confirmed: &mut bool) -> Result<()> {
-    let mut conn = JobControl::new(&args.to)?.connect().await?;
-    let is_locked: Option<Option<bool>> = conn.query_first(TAKE_LOCK).await?;
-    if is_locked != Some(Some(true)) {
-        return Err(Error::Import("another cutover command is running on this cluster".to_owned()));
+    let control = JobControl::new(&args.to)?;
+    let lock = Mutex::new(control.lock_commands().await?);
+    if !args.abort {
+        control.wait_for_recopy().await?;
     }
-    let lock = Mutex::new(conn);
     tokio::select! {
         result = Box::pin(decide(args, &lock, is_confirmed)) => result,
         error = keep_alive(&lock) => Err(error),
@@ -190,6 +201,7 @@ async fn decide(args: &CutoverArgs, lock: &Mutex<Conn>, is_confirmed: &mut bool)
         record.is_back = true;
         record.phase = Phase::Begun;
         record.paused_at_ms = 0;
+        record.baseline = None;
         sides = Sides { old: sides.new, new: sides.old };
     }
     if args.abort {
@@ -197,11 +209,18 @@ async fn decide(args: &CutoverArgs, lock: &Mutex<Conn>, is_confirmed: &mut bool)
         return Cutover { args, lock, record, sides, password }.abort().await;
     }
     record.has_way_back = !args.no_way_back && (record.has_way_back || record.phase == Phase::Begun);
+    if !sides.old.is_paused().await? {
+        // Comparing all rows again pauses nothing, and also finds the changes that were not logged.
+        record.baseline = None;
+    }
     if !*is_confirmed {
         if record.phase == Phase::Begun && !record.is_back {
             plan::check_source(&sides.old, record.has_way_back).await?;
         }
-        say(&plan::describe(&record, &sides.old, &sides.new).await?);
+        say(&plan::describe(&record, &sides.old, &sides.new, &sides.migration(&record)).await?);
+        if record.phase == Phase::Begun {
+            sides.check_revokes(args, &record).await?;
+        }
         confirm(args)?;
         *is_confirmed = true;
     }
@@ -218,10 +237,16 @@ async fn begin(args: &CutoverArgs, earlier: &Record) -> Result<Record> {
     let job = control.job().await?;
     let is_resumed = earlier.phase == Phase::Begun && earlier.identity == source.identity();
     let advertised = is_resumed.then(|| earlier.advertised.clone());
+    let has_same_rows = earlier.settings.databases == job.settings.databases
+        && earlier.settings.tables == job.settings.tables
+        && earlier.settings.accept_changed_text == job.settings.accept_changed_text;
     Ok(Record {
+        baseline: earlier.baseline.clone().filter(|_| is_resumed && has_same_rows),
+        has_borrowed_log: earlier.has_borrowed_log,
         settings: job.settings,
         address: (source.server.0.ip_or_hostname().to_owned(), source.server.0.tcp_port()),
         identity: source.identity().to_owned(),
+        is_source_rutile: source.flavor == Flavor::Rutile,
         uses_gtids: !matches!(job.position, Some(BinlogPosition::File(..))),
         has_scheduler: source.variable("event_scheduler") == "ON" || (is_resumed && earlier.has_scheduler),
         advertised: args.advertise.clone().or(advertised).unwrap_or_else(|| control.server.address()),
@@ -289,6 +314,28 @@ impl Sides {
         })
     }
 
+    /// Returns the sides for a comparison, in which MySQL or MariaDB is always the source.
+    fn migration(&self, record: &Record) -> Migration {
+        let Sides { old, new } = self;
+        let is_reversed = !new.is_rutile();
+        let (source, copy) = if is_reversed { (new, old) } else { (old, new) };
+        let uses_gtids = record.uses_gtids || (record.is_back && !is_reversed);
+        Migration {
+            control: JobControl { server: copy.server.server.clone() },
+            source: Source { uses_gtids, ..source.server.clone() },
+            scope: source.scope.clone(),
+            is_reversed,
+        }
+    }
+
+    /// Fails if a return to the source would restore privileges that the cluster has revoked.
+    async fn check_revokes(&self, args: &CutoverArgs, record: &Record) -> Result<()> {
+        if record.is_back && revokes::are_left_behind(record) && !args.restore_privileges {
+            revokes::check(&self.new, &self.old, record).await?;
+        }
+        Ok(())
+    }
+
     /// Describes the writes that the old side has taken since its fence, if any.
     async fn later_writes(&self, record: &Record) -> Result<Option<String>> {
         let Sides { old, new } = self;
@@ -298,7 +345,10 @@ impl Sides {
             return Ok(None);
         }
         let leader = new.server.variable("server_id").parse::<u32>().ok().filter(|_| !old.is_rutile());
-        let found = writes::find(&old.server, &old.scope, since, leader).await?;
+        // The return asks for the cluster's revokes to be repeated on the source.
+        let expects_revokes =
+            record.phase == Phase::Done && !record.is_back && revokes::are_left_behind(record);
+        let found = writes::find(&old.server, &old.scope, since, leader, expects_revokes).await?;
         Ok(found.map(|found| format!("{} was written to after the fence: {found}", old.name)))
     }
 
@@ -398,6 +448,8 @@ impl Cutover<'_> {
             // The job keeps its databases read-only, so the others need not be.
             self.lock.lock().await.query_drop("SET GLOBAL read_only = OFF").await?;
         }
+        self.return_log().await?;
+        self.record.baseline = None;
         self.save(Phase::Done).await?;
         self.sides.report(&self.record).await
     }
@@ -413,45 +465,37 @@ impl Cutover<'_> {
     async fn drain(&mut self) -> Result<bool> {
         self.save(Phase::Begun).await?;
         self.sides.old.check_no_xa().await?;
-        if self.record.has_way_back {
-            self.prepare_way_back().await?;
-        } else {
+        if !self.record.has_way_back {
             self.sides.old.detach().await?;
+            self.borrow_log().await?;
         }
-        let migration = self.migration();
-        let jobs = self.args.jobs;
+        self.try_connections().await?;
+        let migration = self.sides.migration(&self.record);
         let uses_gtids = migration.source.uses_gtids && !migration.is_reversed;
         self.resume(uses_gtids).await?;
-        say("comparing all rows");
-        // Snapshots that do not match leave differences, which the next comparison reads again.
-        let checked = |found: Verification| if migration.is_reversed { Ok(found) } else { equal(found) };
-        let mut verified = if migration.is_reversed {
-            compare_unpaired(&migration, jobs).await?
-        } else {
-            equal(compare_all(&migration, jobs).await?)?
+        let mut baseline = match &self.record.baseline {
+            Some(stored) if self.sides.old.is(Goal::Fenced).await? => stored.load(),
+            _ => self.compare_before_fence(&migration, uses_gtids).await?,
         };
-        for _ in 0..ROUNDS_MAX {
-            let start = Instant::now();
-            verified = checked(compare_changed(&migration, &verified, jobs).await?)?;
-            if start.elapsed() < ROUND_TIME {
-                break;
-            }
+        if !self.record.is_back && self.record.has_way_back && revokes::are_left_behind(&self.record) {
+            self.record.account_differences = revokes::compare(&self.sides.old, &self.sides.new).await?;
         }
-        let Sides { old, new } = &self.sides;
-        new.wait_for(Goal::Applied(&old.end(uses_gtids).await?)).await?;
 
         if self.record.paused_at_ms == 0 {
+            // Comparing all rows may have taken hours.
+            self.sides.check_revokes(self.args, &self.record).await?;
             self.record.paused_at_ms = now_ms();
-            self.save(Phase::Begun).await?;
         }
+        self.save(Phase::Begun).await?;
         let Sides { old, new } = &self.sides;
         say(&format!("fencing {}", old.name));
-        old.fence().await?;
+        self.fence(&migration, &mut baseline).await?;
         old.check_no_xa().await?;
         self.record.fenced_at[usize::from(self.record.is_back)] = Some(old.end(false).await?);
         new.wait_for(Goal::Applied(&old.end(uses_gtids).await?)).await?;
-        equal(compare_changed(&migration, &verified, jobs).await?)?;
-        say("both sides are equal");
+        let found = self.compare_changed(&migration, &baseline).await?;
+        say(&format!("both sides are equal; rows compared in the pause: {}", equal(found)?.rows()));
+        let Sides { old, new } = &self.sides;
         if new.is_rutile() {
             new.stop().await?;
         } else {
@@ -469,18 +513,134 @@ impl Cutover<'_> {
         self.save(Phase::Drained).await.map(|()| true)
     }
 
-    /// Returns the sides for a comparison, in which MySQL or MariaDB is always the source.
-    fn migration(&self) -> Migration {
-        let Sides { old, new } = &self.sides;
-        let is_reversed = !new.is_rutile();
-        let (source, copy) = if is_reversed { (new, old) } else { (old, new) };
-        let uses_gtids = self.record.uses_gtids || (self.record.is_back && !is_reversed);
-        Migration {
-            control: JobControl { server: copy.server.server.clone() },
-            source: Source { uses_gtids, ..source.server.clone() },
-            scope: source.scope.clone(),
-            is_reversed,
+    /// Brings the comparison up to date while writes go on, and puts its baseline into the record.
+    async fn compare_before_fence(&mut self, migration: &Migration, uses_gtids: bool) -> Result<Baseline> {
+        let mut baseline = if let Some(stored) = &self.record.baseline {
+            stored.load()
+        } else {
+            say("comparing all rows");
+            if migration.is_reversed {
+                // Snapshots that do not match leave differences, which the next comparison reads again.
+                compare_unpaired(migration, self.args.jobs).await?.baseline
+            } else {
+                equal(compare_all(migration, self.args.jobs).await?)?.baseline
+            }
+        };
+        for round in 1..=ROUNDS_MAX {
+            if migration.is_reversed {
+                // A row that still differs after this, and has not been changed again, is not just under way.
+                self.catch_up(uses_gtids).await?;
+            }
+            let start = Instant::now();
+            let mut found = self.compare_changed(migration, &baseline).await?;
+            let is_last = round == ROUNDS_MAX;
+            if !migration.is_reversed || (is_last && found.has_lasting_differences()) {
+                found = equal(found)?;
+            }
+            if let Some(reason) = found.unknown_changes.as_ref().filter(|_| is_last) {
+                return Err(Error::Import(format!(
+                    "the pause would have to compare all rows, because the changes are unknown: {reason}. End \
+                     what causes that, and run this command again"
+                )));
+            }
+            let is_conclusive = found.unknown_changes.is_none() && !found.has_lasting_differences();
+            baseline = found.baseline;
+            if !is_conclusive {
+                continue;
+            }
+            self.record.baseline = found.stored_baseline;
+            if start.elapsed() < ROUND_TIME {
+                break;
+            }
         }
+        // Comparing all rows may have taken hours.
+        self.try_connections().await?;
+        self.catch_up(uses_gtids).await?;
+        Ok(baseline)
+    }
+
+    /// Waits until the new side has applied what the old one has logged so far.
+    async fn catch_up(&self, uses_gtids: bool) -> Result<()> {
+        let Sides { old, new } = &self.sides;
+        new.wait_for(Goal::Applied(&old.end(uses_gtids).await?)).await
+    }
+
+    /// Compares the rows that have changed since `baseline`. If that has to read all rows, it can find
+    /// differences that the stored baseline does not cover, so it replaces that at once.
+    async fn compare_changed(&mut self, migration: &Migration, baseline: &Baseline) -> Result<Verification> {
+        let found = compare_changed(migration, baseline, self.args.jobs).await?;
+        if found.unknown_changes.is_some() {
+            self.record.baseline.clone_from(&found.stored_baseline);
+            self.save(Phase::Begun).await?;
+        }
+        Ok(found)
+    }
+
+    /// Fences the old side. While an administrator is to do that, it keeps `baseline` recent.
+    async fn fence(&self, migration: &Migration, baseline: &mut Baseline) -> Result<()> {
+        let (done, mut is_done) = oneshot::channel::<()>();
+        let fencing = async {
+            let fenced = self.sides.old.fence().await;
+            drop(done);
+            fenced
+        };
+        let refreshing = async {
+            while tokio::time::timeout(REFRESH_INTERVAL, &mut is_done).await.is_err() {
+                let start = Instant::now();
+                // The earlier baseline stays true, and the new one names the rows that differ.
+                let Ok(found) = compare_changed(migration, baseline, self.args.jobs).await else { continue };
+                *baseline = found.baseline;
+                if start.elapsed() > REFRESH_TIME_MAX {
+                    break;
+                }
+            }
+        };
+        tokio::join!(fencing, refreshing).0
+    }
+
+    /// Turns on the cluster's binary log for a cutover without a way back. Only that log shows the cascades,
+    /// and the changes that are made to the copy between two runs.
+    async fn borrow_log(&mut self) -> Result<()> {
+        if self.record.is_back || self.sides.new.server.variable("rutile_binlog") == "ON" {
+            return Ok(());
+        }
+        self.record.has_borrowed_log = true;
+        self.save(Phase::Begun).await?;
+        let outcome = self.lock.lock().await.query_drop("SET GLOBAL rutile_binlog = ON").await;
+        match outcome {
+            Err(error) if error_code(&error) == NOT_SUPPORTED => {
+                say(
+                    "warning: the cluster has no binary log. The pause compares the tables that cascades reach \
+                     over two levels entirely, and all rows if this command must be run again",
+                );
+                self.record.has_borrowed_log = false;
+                Ok(())
+            }
+            outcome => Ok(outcome?),
+        }
+    }
+
+    /// Undoes [`Cutover::borrow_log`], unless a later run has chosen a way back.
+    async fn return_log(&mut self) -> Result<()> {
+        if std::mem::take(&mut self.record.has_borrowed_log) && !self.record.has_way_back {
+            self.lock.lock().await.query_drop("SET GLOBAL rutile_binlog = OFF").await?;
+        }
+        Ok(())
+    }
+
+    /// Tries the connections that only the pause would use: those of this command to both binary logs, and
+    /// that of the old side to the new one.
+    async fn try_connections(&self) -> Result<()> {
+        if self.record.has_way_back {
+            self.prepare_way_back().await?;
+        }
+        for side in [&self.sides.old, &self.sides.new] {
+            let has_log: Option<bool> = side.server.connect().await?.query_first("SELECT @@log_bin").await?;
+            if has_log == Some(true) {
+                check_log(&side.server).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes sure that the new side is closed, and follows unless it has everything.
@@ -500,11 +660,23 @@ impl Cutover<'_> {
         Ok(())
     }
 
-    /// Tells the old side how to reach the new one, for which the cluster gets an account.
+    /// Tells the old side how to reach the new one, for which the cluster gets an account, and has it try
+    /// that.
     async fn prepare_way_back(&self) -> Result<()> {
         let Sides { old, new } = &self.sides;
+        let identity = new.server.identity();
+        let explain = |option: &str, error: Error| match error {
+            Error::Import(reason) => Error::Import(format!(
+                "{} cannot follow {}: {reason}. Correct that, give another address with {option}, or add \
+                 --no-way-back",
+                old.name, new.name
+            )),
+            other => other,
+        };
         if self.record.is_back {
-            return old.prepare(&self.record.settings, &self.password).await;
+            let settings = &self.record.settings;
+            old.prepare(settings, &self.password).await?;
+            return old.try_leader(settings, identity).await.map_err(|error| explain("--source", error));
         }
         let leader = ReplicaSettings {
             hosts: self.record.advertised.clone(),
@@ -516,7 +688,9 @@ impl Cutover<'_> {
             ..self.record.settings.clone()
         };
         // A new password would void what has been run by hand.
-        if old.is(Goal::Prepared(&leader)).await.unwrap_or(false) {
+        if old.is(Goal::Prepared(&leader)).await.unwrap_or(false)
+            && old.try_leader(&leader, identity).await.is_ok()
+        {
             return Ok(());
         }
         // MySQL takes at most 32 characters, and a password policy may want all classes of them.
@@ -538,7 +712,11 @@ impl Cutover<'_> {
         ] {
             conn.query_drop(statement).await?;
         }
-        old.prepare(&leader, &password).await
+        old.prepare(&leader, &password).await?;
+        if old.is_rutile() {
+            old.try_leader(&leader, identity).await.map_err(|error| explain("--advertise", error))?;
+        }
+        Ok(())
     }
 
     /// Ends the replication to the new side, starts that to the old one, and confirms that it works.
@@ -594,9 +772,19 @@ impl Cutover<'_> {
         let Sides { old, new } = &self.sides;
         // The old side must not apply anything from the new side once the new side follows it again.
         old.detach().await?;
-        new.resume().await?;
+        let mut following = "follows it".to_owned();
+        if let Err(error) = new.resume().await {
+            // A broken way back must not keep the cluster closed.
+            match new.is(Goal::Started).await {
+                Err(Error::Import(reason)) if self.record.is_back => {
+                    following = format!("does not follow it: {reason}")
+                }
+                _ => return Err(error),
+            }
+        }
         old.open(&[], &[], self.record.has_scheduler).await?;
-        say(&format!("aborted: {} is writable, and {} follows it", old.name, new.name));
+        say(&format!("aborted: {} is writable, and {} {following}", old.name, new.name));
+        self.return_log().await?;
         if self.record.is_back {
             self.record.is_back = false;
             self.record.has_way_back = true;

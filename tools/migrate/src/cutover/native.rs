@@ -3,48 +3,12 @@
 //! It always follows by file and offset, which every version accepts, and which mean the same on all SQL
 //! servers.
 
-use std::collections::HashMap;
-
-use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Row};
-use rutile_replication::source::{Flavor, Source, needs, text};
+use mysql_async::Conn;
+use rutile_replication::channel::Channel;
+use rutile_replication::source::{Flavor, Source};
 use rutile_schema::model::replica::BinlogPosition;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::remote::literal;
-
-/// A row of SHOW REPLICA STATUS, by the column names of MySQL 8.4.
-pub struct Channel(HashMap<String, String>);
-
-impl Channel {
-    pub fn get(&self, column: &str) -> &str {
-        self.0.get(column).map_or("", String::as_str)
-    }
-
-    pub fn is_applying(&self) -> bool {
-        self.get("Replica_SQL_Running") == "Yes"
-    }
-
-    /// Returns whether it both receives and applies.
-    pub fn is_running(&self) -> bool {
-        self.is_applying() && self.get("Replica_IO_Running") == "Yes"
-    }
-
-    pub fn error(&self) -> Option<&str> {
-        [self.get("Last_SQL_Error"), self.get("Last_IO_Error")].into_iter().find(|error| !error.is_empty())
-    }
-
-    /// Returns whether the leader has refused to send the log, with error 1236. MySQL 8 wraps that in error
-    /// 13114.
-    pub fn lacks_log(&self) -> bool {
-        self.get("Last_IO_Errno") == "1236" || self.get("Last_IO_Error").contains("error 1236")
-    }
-
-    /// Returns the position up to which everything has been applied.
-    pub fn applied(&self) -> BinlogPosition {
-        let offset = self.get("Exec_Source_Log_Pos").parse().unwrap_or_default();
-        BinlogPosition::File(self.get("Relay_Source_Log_File").to_owned(), offset)
-    }
-}
 
 /// The replication of one server.
 pub struct NativeReplica<'a>(pub &'a Source);
@@ -76,25 +40,9 @@ impl NativeReplica<'_> {
         vec![("SOURCE_LOG_FILE", literal(file)), ("SOURCE_LOG_POS", offset.to_string())]
     }
 
-    pub async fn channels(&self, conn: &mut Conn) -> Result<Vec<Channel>> {
-        let privilege = if self.0.flavor == Flavor::Mariadb { "SLAVE MONITOR" } else { "REPLICATION CLIENT" };
-        let rows: Vec<Row> =
-            conn.query(self.spell("SHOW REPLICA STATUS")).await.map_err(|error| needs(privilege, &error))?;
-        let mut channels = Vec::new();
-        for row in &rows {
-            let mut columns = HashMap::new();
-            for (index, column) in row.columns_ref().iter().enumerate() {
-                let name = column.name_str().replace("Slave", "Replica").replace("Master", "Source");
-                columns.insert(name, text(row, index));
-            }
-            channels.push(Channel(columns));
-        }
-        Ok(channels)
-    }
-
     /// Returns whether `position` has been applied. Fails if it never will be.
     pub async fn has_applied(&self, conn: &mut Conn, position: &BinlogPosition) -> Result<bool> {
-        let channel = self.channels(conn).await?.pop();
+        let channel = Channel::list(self.0, conn).await?.pop();
         let reason = match &channel {
             Some(channel) if channel.applied().contains(position) => return Ok(true),
             Some(channel) if channel.is_applying() && channel.get("Replica_IO_Running") != "No" => {

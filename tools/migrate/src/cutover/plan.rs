@@ -1,14 +1,19 @@
 //! Cutover planning: finds obstacles and builds the displayed plan before anything is changed.
 
 use mysql_async::prelude::Queryable;
+use rutile_replication::channel::Channel;
 use rutile_replication::scope::{Scope, is_one_of};
 use rutile_replication::source::Flavor;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::TableName;
 use rutile_transfer::remote::literal;
 
-use super::record::Record;
+use super::record::{Phase, Record};
 use super::side::{ACCOUNT, Side};
+use crate::check::{settings, zones};
+use crate::definers;
+use crate::paired::Migration;
+use crate::verify::{self, Forecast, StoredBaseline, TABLE_KEYS_MAX};
 
 /// Fails if the source follows another server, which no fence would stop, or if it cannot follow the cluster.
 pub async fn check_source(source: &Side, has_way_back: bool) -> Result<()> {
@@ -16,11 +21,11 @@ pub async fn check_source(source: &Side, has_way_back: bool) -> Result<()> {
     let is_replica = if source.is_rutile() {
         source.job().await?.is_some()
     } else {
-        let channels = match source.native().channels(&mut conn).await {
+        let channels = match Channel::list(&source.server, &mut conn).await {
             Err(Error::Import(_)) if !has_way_back => Vec::new(),
             channels => channels?,
         };
-        let mut others = channels.iter().filter(|channel| channel.get("Source_User") != ACCOUNT);
+        let mut others = channels.iter().filter(|channel| !channel.is_way_back());
         others.any(|channel| has_way_back || channel.is_applying())
     };
     if is_replica {
@@ -115,10 +120,11 @@ async fn missing_definers(side: &Side) -> Result<Vec<String>> {
             let condition = is_one_of(&format!("{prefix}_schema"), &databases);
             format!("SELECT definer FROM information_schema.{table} WHERE {condition}")
         });
-    let mut definers: Vec<String> = conn.query(queries.join(" UNION ")).await?;
-    let accounts: Vec<String> = conn.query("SELECT CONCAT(user, '@', host) FROM mysql.user").await?;
-    definers.retain(|definer| !accounts.contains(definer));
-    Ok(definers)
+    let names: Vec<String> = conn.query(queries.join(" UNION ")).await?;
+    let parts = names.iter().filter_map(|name| name.rsplit_once('@'));
+    let accounts = parts.map(|(user, host)| (user.to_owned(), host.to_owned())).collect();
+    let missing = definers::missing(&side.server, accounts).await?;
+    Ok(missing.into_iter().map(|(user, host)| format!("{user}@{host}")).collect())
 }
 
 /// Lists the connections whose transactions have been open for a while.
@@ -131,8 +137,54 @@ async fn long_transactions(side: &Side) -> Result<Vec<String>> {
     Ok(conn.query(query).await?)
 }
 
+/// Returns the first step of the plan, and warnings of all that makes the pause read whole tables.
+async fn comparisons(
+    record: &Record,
+    old: &Side,
+    migration: &Migration,
+) -> Result<(&'static str, Vec<String>)> {
+    if record.phase != Phase::Begun {
+        return Ok(("Nothing is left to compare, unless the fence has been broken", Vec::new()));
+    }
+    let baseline = record.baseline.as_ref().map(StoredBaseline::load);
+    let Forecast { mut unkeyed, changed, unknown_changes } =
+        verify::forecast(migration, baseline.as_ref()).await?;
+    let reason =
+        if baseline.is_some() { unknown_changes } else { Some("no earlier comparison holds".to_owned()) };
+    let mut warnings = Vec::new();
+    let step = match reason {
+        _ if !old.is_paused().await? => "Compare all rows, while writes go on",
+        Some(reason) => {
+            let abort = if record.paused_at_ms > 0 { ", which --abort does" } else { "" };
+            warnings.push(format!(
+                "warning: all rows must be compared while writes are paused, because {reason}. For a shorter \
+                 pause, first make {} writable{abort}",
+                old.name
+            ));
+            "Compare all rows, although writes are already paused"
+        }
+        None => "Continue from the last run's comparison, because writes are already paused",
+    };
+    if !changed.is_empty() {
+        warnings.push(format!(
+            "warning: these whole tables must be compared while writes are paused: {}",
+            changed.join(", ")
+        ));
+    }
+    unkeyed.retain(|table| !changed.contains(table));
+    if !unkeyed.is_empty() {
+        warnings.push(format!(
+            "warning: these whole tables are compared while writes are paused if they have just been written \
+             to, because they have no key to look up rows: {}",
+            unkeyed.join(", ")
+        ));
+    }
+    Ok((step, warnings))
+}
+
 /// Describes a cutover.
-pub async fn describe(record: &Record, old: &Side, new: &Side) -> Result<String> {
+pub async fn describe(record: &Record, old: &Side, new: &Side, migration: &Migration) -> Result<String> {
+    let (first_step, whole_tables) = comparisons(record, old, migration).await?;
     let from = &old.name;
     let to = &new.name;
     let names = &record.settings.databases;
@@ -147,14 +199,35 @@ pub async fn describe(record: &Record, old: &Side, new: &Side) -> Result<String>
     };
     let mut lines = vec![
         format!("plan: move the writes of {databases} from {from} to {to}"),
-        "  1. Compare all rows, while writes go on".to_owned(),
+        format!("  1. {first_step}"),
         format!("  2. Pause writes: set {} on {from}, and stop its events", old.fence_variable()),
-        "  3. Apply the last transactions, and compare the rows that have changed".to_owned(),
+        "  3. Apply the last transactions, and compare the rows that have changed since step 1".to_owned(),
+        format!(
+            "     A schema change or more than {TABLE_KEYS_MAX} changed rows count for every row of a table"
+        ),
         "  4. Carry over the AUTO_INCREMENT counters and the events".to_owned(),
         format!("  5. {way_back}"),
         format!("  6. Open {to} for writes"),
         bypass(old).await?,
     ];
+    lines.extend(whole_tables);
+    let (source, cluster) =
+        if record.is_back { (&new.server, &old.server) } else { (&old.server, &new.server) };
+    let zones =
+        zones::compare(source, cluster.variable("time_zone"), cluster.variable("system_time_zone")).await?;
+    if record.has_way_back && !record.is_back {
+        lines.extend(zones.way_back_obstacle.map(|obstacle| format!("warning: {obstacle}")));
+    }
+    let mut differences = settings::differences(&old.server, &new.server);
+    differences.retain(|(name, ..)| *name != "time_zone" || !zones.is_same_as_system);
+    if !differences.is_empty() {
+        lines.push("warning: these settings differ, and the cutover does not change them:".to_owned());
+    }
+    let [old_role, new_role] = if record.is_back { ["cluster", "source"] } else { ["source", "cluster"] };
+    for (name, old_value, new_value) in differences {
+        lines
+            .push(format!("  {name} is '{old_value}' on the {old_role} and '{new_value}' on the {new_role}"));
+    }
     let mut conn = old.server.connect().await?;
     let mut others: Vec<String> = conn.query("SHOW DATABASES").await?;
     others.retain(|name| Scope::default().follows(name));
@@ -165,6 +238,13 @@ pub async fn describe(record: &Record, old: &Side, new: &Side) -> Result<String>
             "warning: the fence also stops writes to these databases{time}: {}",
             others.join(", ")
         ));
+    }
+    if !record.is_back && old.scope.filters_tables() {
+        lines.push(
+            "warning: the tables that the job leaves out stay behind, and the fence also stops writes to them. \
+             Triggers and routines that use them will fail".to_owned(),
+        );
+        lines.extend(old.scope.divided_foreign_keys(&mut conn).await?);
     }
     if !old.persists() {
         lines.push(format!(
@@ -206,6 +286,10 @@ pub async fn describe(record: &Record, old: &Side, new: &Side) -> Result<String>
             "warning: {to} lacks these definers, so their objects will fail: {}",
             missing.join(", ")
         ));
+    }
+    if record.has_way_back && !record.is_back {
+        let warning = definers::way_back_warning(&old.server, &mut new.server.connect().await?).await;
+        lines.extend(warning.unwrap_or_default().map(|warning| format!("warning: {warning}")));
     }
     Ok(lines.join("\n"))
 }

@@ -1,6 +1,6 @@
 //! The durable record of a cutover. It is a global variable of the cluster, so it can be written while the
 //! databases are read-only, and is neither replicated nor backed up. Every account can read it, so it holds
-//! no secret.
+//! no secret. The servers read `is_back`, `phase`, `has_way_back` and `identity`, to watch the way back.
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
@@ -9,7 +9,9 @@ use rutile_transfer::error::{Error, Result};
 use rutile_transfer::remote::literal;
 use serde::{Deserialize, Serialize};
 
+use super::revokes::AccountDifferences;
 use crate::args::SourceArgs;
+use crate::verify::StoredBaseline;
 
 /// The last phase that a cutover is known to have reached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +37,8 @@ pub struct Record {
     pub address: (String, u16),
     pub identity: String,
     pub uses_gtids: bool,
+    /// Whether the source is another cluster, which gets the same values when it repeats a schema change.
+    pub is_source_rutile: bool,
     /// Whether the source's event scheduler must run when it is open.
     pub has_scheduler: bool,
     /// Whether the old side is to follow the new one.
@@ -43,12 +47,18 @@ pub struct Record {
     pub advertised: String,
     /// The Unix time at which writes were paused, or 0.
     pub paused_at_ms: u64,
+    /// The baseline of the last comparison in this direction. It is stored before the fence.
+    pub baseline: Option<StoredBaseline>,
+    /// Whether the cluster's binary log has been turned on only for the comparisons.
+    pub has_borrowed_log: bool,
     /// The file positions at which the source and the cluster were last fenced.
     pub fenced_at: [Option<BinlogPosition>; 2],
     /// The position of the new side from which the old one follows it.
     pub start: Option<BinlogPosition>,
     /// The statements that give the source's events the status that they had in the cluster.
     pub events: Vec<String>,
+    /// How the accounts differed at the cutover to the cluster, if the way back leaves out their changes.
+    pub account_differences: Option<AccountDifferences>,
 }
 
 impl Record {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
+use rutile_replication::channel::{Channel, WAY_BACK_ACCOUNT};
 use rutile_replication::scope::Scope;
 use rutile_replication::source::{Flavor, Source, text};
 use rutile_schema::model::replica::{BinlogPosition, ReplicaSettings, ReplicaState, ReplicaStatus};
@@ -17,11 +18,11 @@ use rutile_transfer::error::{Error, Result};
 use rutile_transfer::output::say;
 use rutile_transfer::remote::{error_code, literal};
 
-use super::native::{Channel, NativeReplica};
+use super::native::NativeReplica;
 use crate::control::{Counter, configuration, has_reached, no_job, not_running, read_status};
 
 /// The cluster's account with which the source follows it.
-pub const ACCOUNT: &str = "rutile_way_back";
+pub const ACCOUNT: &str = WAY_BACK_ACCOUNT;
 /// A log file that does not exist. A replica that points at it can apply nothing, even after a restart.
 const PARKED_FILE: &str = "parked.000000";
 /// The file for statements that must be run by hand and hold a password.
@@ -32,6 +33,7 @@ const DENIED_ERRORS: [u16; 6] = [1044, 1045, 1142, 1227, 1290, 1401];
 const LOCK_SETUP: &str = "SET lock_wait_timeout = 10";
 /// Raising a counter waits for the table's readers, while writes are paused.
 const COUNTER_LOCK_SETUP: &str = "SET lock_wait_timeout = 2";
+const SYNTAX_ERROR: u16 = 1064;
 const LOCK_WAIT_TIMEOUT: &str = "ERROR 1205 ";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MANUAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -121,6 +123,11 @@ impl Side {
         Ok(!self.is(Goal::Open { has_scheduler: false }).await?)
     }
 
+    /// Returns whether ordinary accounts could not write when this side was opened, fenced or not.
+    pub async fn is_paused(&self) -> Result<bool> {
+        Ok(!self.server.was_writable() || self.job().await?.is_some())
+    }
+
     pub async fn counters(&self) -> Result<Vec<Counter>> {
         let mut conn = self.server.connect().await?;
         let databases = self.scope.copy_databases(&mut conn).await?;
@@ -180,8 +187,8 @@ impl Side {
             _ if self.is_rutile() => job_is(read_status(conn).await?.as_ref(), goal),
             Goal::Applied(position) => self.native().has_applied(conn, position).await,
             _ => {
-                let channels = self.native().channels(conn).await?;
-                channel_is(channels.iter().find(|channel| channel.get("Source_User") == ACCOUNT), goal)
+                let channels = Channel::list(&self.server, conn).await?;
+                channel_is(channels.iter().find(|channel| channel.is_way_back()), goal)
             }
         }
     }
@@ -331,6 +338,26 @@ impl Side {
         statements.extend(self.filter(&leader.databases));
         statements.push(native.spell("START REPLICA IO_THREAD"));
         self.run(&statements, Some(password), Goal::Prepared(leader)).await
+    }
+
+    /// Makes a server that has been [prepared](Side::prepare) for `leader` connect to it now, without
+    /// applying anything. `identity` is that of the leader.
+    pub async fn try_leader(&self, leader: &ReplicaSettings, identity: &str) -> Result<()> {
+        let statement = if self.is_rutile() {
+            format!("ADMIN CHECK REPLICA SOURCE {}", literal(identity))
+        } else {
+            self.native().spell("START REPLICA IO_THREAD")
+        };
+        match self.server.connect().await?.query_drop(statement).await {
+            Ok(()) => self.wait_for(Goal::Prepared(leader)).await,
+            // The statements that an administrator has run have made the connection.
+            Err(error) if !self.is_rutile() && DENIED_ERRORS.contains(&error_code(&error)) => Ok(()),
+            Err(error) if error_code(&error) == SYNTAX_ERROR => {
+                say(&format!("warning: the release of {} cannot test its connection beforehand", self.name));
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns the statement that limits MySQL's or MariaDB's replication to `databases`, if only some are
@@ -506,6 +533,9 @@ fn channel_is(channel: Option<&Channel>, goal: Goal<'_>) -> Result<bool> {
             address.0, address.1
         ))),
         (Goal::Following, None) => Ok(channel.is_running()),
+        (Goal::Started, Some(error)) if !channel.is_applying() => {
+            Err(Error::Import(format!("the source's replication does not run: {error}")))
+        }
         (Goal::Started, _) => Ok(channel.is_running()),
         (Goal::Stopped, _) => Ok(is_parked),
         _ => Ok(false),

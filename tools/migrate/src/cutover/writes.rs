@@ -15,12 +15,14 @@ use rutile_transfer::error::{Error, Result};
 const NAMES_MAX: usize = 20;
 
 /// Describes the changes to the databases of `scope` after the file position `since`, except for those that
-/// were replicated from the server id `leader`. The positions of `server` must be file positions.
+/// were replicated from the server id `leader`, and except for REVOKE if it `expects_revokes`. The positions of
+/// `server` must be file positions.
 pub async fn find(
     server: &Source,
     scope: &Scope,
     since: &BinlogPosition,
     leader: Option<u32>,
+    expects_revokes: bool,
 ) -> Result<Option<String>> {
     let mut conn = server.connect().await?;
     let end = server.position(&mut conn).await?;
@@ -36,7 +38,7 @@ pub async fn find(
         if Some(event.header().server_id()) == leader {
             continue;
         }
-        if let Some(name) = written(&event, server, scope).map_err(unreadable)? {
+        if let Some(name) = written(&event, server, scope, expects_revokes).map_err(unreadable)? {
             names.insert(name);
             first.get_or_insert_with(|| cursor.event_end());
         }
@@ -61,7 +63,12 @@ fn unreadable(error: io::Error) -> Error {
 
 /// Names what an event changes, unless the change is certainly outside of `scope`. A statement is not quoted,
 /// because it may hold a password.
-fn written(event: &Event, server: &Source, scope: &Scope) -> io::Result<Option<String>> {
+fn written(
+    event: &Event,
+    server: &Source,
+    scope: &Scope,
+    expects_revokes: bool,
+) -> io::Result<Option<String>> {
     match event.header().event_type_raw() {
         kind::TABLE_MAP => {
             let map: TableMapEvent<'_> = event.read_event()?;
@@ -72,7 +79,9 @@ fn written(event: &Event, server: &Source, scope: &Scope) -> io::Result<Option<S
             let query: QueryEvent<'_> = event.read_event()?;
             let is_mariadb = server.flavor == Flavor::Mariadb;
             let statement = LoggedStatement::new(&query, 0, is_mariadb, server.parser_version());
-            Ok(statement.may_write(scope).then(|| format!("a statement ({} …)", statement.verb())))
+            let is_expected = expects_revokes && statement.verb() == "REVOKE";
+            Ok((!is_expected && statement.may_write(scope))
+                .then(|| format!("a statement ({} …)", statement.verb())))
         }
         _ => Ok(None),
     }

@@ -1,5 +1,7 @@
 //! The result of a query in bounded memory, and its comparison with another.
 
+use std::cmp::Ordering;
+use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
@@ -18,6 +20,23 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
+/// Returns whether two floating-point values count as equal.
+pub fn is_close(a: f64, b: f64) -> bool {
+    (a - b).abs() <= TOLERANCE * a.abs().max(b.abs())
+}
+
+/// Returns whether the values of a column are floating-point.
+pub fn is_float(column: &Column) -> bool {
+    matches!(column.column_type(), ColumnType::MYSQL_TYPE_DOUBLE | ColumnType::MYSQL_TYPE_FLOAT)
+}
+
+/// Recognizes a row when its query is run again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct RowId(u64);
+
+/// Receives the rows of a query.
+pub type Visitor<'a> = &'a mut (dyn FnMut(RowId, &[Value]) + Send);
+
 /// A row: its floating-point values, and a hash of its other values.
 struct RowSummary {
     hash: u64,
@@ -26,8 +45,16 @@ struct RowSummary {
 
 impl RowSummary {
     fn matches(&self, other: &RowSummary) -> bool {
-        let is_close = |(a, b): (&f64, &f64)| (a - b).abs() <= TOLERANCE * a.abs().max(b.abs());
-        self.hash == other.hash && self.floats.iter().zip(&other.floats).all(is_close)
+        self.hash == other.hash && self.floats.iter().zip(&other.floats).all(|(a, b)| is_close(*a, *b))
+    }
+
+    fn id(&self) -> RowId {
+        RowId(self.floats.iter().fold(self.hash, |id, value| hash((id, value.to_bits()))))
+    }
+
+    /// Orders rows such that matching ones are almost always next to each other.
+    fn order(&self, other: &RowSummary) -> Ordering {
+        self.hash.cmp(&other.hash).then(self.floats.partial_cmp(&other.floats).unwrap_or(Ordering::Equal))
     }
 
     /// Returns what matching rows almost always share.
@@ -66,18 +93,21 @@ pub struct Answer {
 
 impl Answer {
     /// Runs a query. The columns of `like`, if given, say which values are floating-point.
-    pub async fn fetch(conn: &mut Conn, sql: &[u8], like: Option<&Answer>) -> mysql_async::Result<Answer> {
+    pub async fn fetch(
+        conn: &mut Conn,
+        sql: &[u8],
+        like: Option<&Answer>,
+        visit: Visitor<'_>,
+    ) -> mysql_async::Result<Answer> {
         let start = Instant::now();
         let mut own_time = Duration::ZERO;
         let mut result = conn.query_iter(sql.to_vec()).await?;
         let mut answer = Answer { columns: result.columns_ref().to_vec(), ..Answer::default() };
-        let is_float = |column: &Column| {
-            matches!(column.column_type(), ColumnType::MYSQL_TYPE_DOUBLE | ColumnType::MYSQL_TYPE_FLOAT)
-        };
         let are_floats: Vec<bool> = like.unwrap_or(&answer).columns.iter().map(is_float).collect();
         while let Some(row) = result.next().await? {
             let received = Instant::now();
-            answer.add(&row.unwrap(), &are_floats);
+            let values = row.unwrap();
+            visit(answer.add(&values, &are_floats), &values);
             own_time += received.elapsed();
         }
         result.drop_result().await?;
@@ -85,7 +115,7 @@ impl Answer {
         Ok(answer)
     }
 
-    fn add(&mut self, values: &[Value], are_floats: &[bool]) {
+    fn add(&mut self, values: &[Value], are_floats: &[bool]) -> RowId {
         let mut row = RowSummary { hash: 0, floats: Vec::new() };
         let mut anagram = 0;
         for (index, value) in values.iter().enumerate() {
@@ -105,10 +135,46 @@ impl Answer {
         self.sum = self.sum.wrapping_add(row.hash);
         self.chain = hash((self.chain, row.hash));
         self.anagram_sum = self.anagram_sum.wrapping_add(anagram);
+        let id = row.id();
         if self.kept < KEPT_MAX {
             self.kept += 1 + row.floats.len();
             self.rows.push(row);
         }
+        id
+    }
+
+    /// Returns the rows that only this answer has, and those that only `other` has. Both are empty if either
+    /// has more rows than are kept.
+    pub fn unmatched(&self, other: &Answer) -> [HashSet<RowId>; 2] {
+        let mut unmatched = [HashSet::new(), HashSet::new()];
+        if self.rows.len() < self.count || other.rows.len() < other.count {
+            return unmatched;
+        }
+        let [mut ours, mut theirs] = [self, other].map(|answer| {
+            let mut rows: Vec<&RowSummary> = answer.rows.iter().collect();
+            rows.sort_by(|a, b| a.order(b));
+            rows.into_iter().peekable()
+        });
+        while let Some((a, b)) = ours.peek().copied().zip(theirs.peek().copied()) {
+            if a.matches(b) {
+                ours.next();
+                theirs.next();
+            } else if a.order(b).is_lt() {
+                unmatched[0].extend(ours.next().map(RowSummary::id));
+            } else {
+                unmatched[1].extend(theirs.next().map(RowSummary::id));
+            }
+        }
+        unmatched[0].extend(ours.map(RowSummary::id));
+        unmatched[1].extend(theirs.map(RowSummary::id));
+        unmatched
+    }
+
+    /// Returns the first index at which the rows of both answers do not match, and those rows.
+    pub fn first_mismatch(&self, other: &Answer) -> Option<(usize, [RowId; 2])> {
+        let (index, (a, b)) =
+            self.rows.iter().zip(&other.rows).enumerate().find(|(_, (a, b))| !a.matches(b))?;
+        Some((index, [a.id(), b.id()]))
     }
 
     fn has_same_totals(&self, other: &Answer) -> bool {
@@ -171,7 +237,9 @@ mod tests {
 
     fn answer(rows: &str, is_float: bool) -> Answer {
         let mut answer = Answer::default();
-        rows.split(' ').for_each(|row| answer.add(&[Value::from(row)], &[is_float]));
+        for row in rows.split(' ') {
+            answer.add(&[Value::from(row)], &[is_float]);
+        }
         answer
     }
 

@@ -14,12 +14,15 @@ const TIES: &str = "have a LIMIT among ties";
 const UNKNOWN_TIES: &str = "differ, but have too many rows or ties to tell whether they may";
 /// Errors of the source that do not show what it would answer the application: privileges, syntax, missing
 /// objects, and the READ ONLY transaction.
-const REFUSALS: [u16; 12] = [1044, 1045, 1046, 1049, 1064, 1142, 1143, 1146, 1227, 1356, 1370, 1792];
+const REFUSALS: [u16; 11] = [1044, 1045, 1046, 1049, 1064, 1142, 1143, 1146, 1227, 1356, 1792];
+const ROUTINE_DENIED: u16 = 1370;
 
 /// Returns the verdict for a query that has failed on the source.
 pub fn source_failure(failure: &Failure, copy_answers: bool) -> Verdict {
     if TIMEOUT_ERRORS.contains(&failure.code) || failure.is_transient {
         Verdict::SetAside("timed out or were interrupted on the source")
+    } else if failure.code == ROUTINE_DENIED {
+        Verdict::SetAside("call a stored function, for which the source's account needs EXECUTE")
     } else if copy_answers && !REFUSALS.contains(&failure.code) {
         Verdict::Different(format!("error {} only on the source", failure.code), failure.message.clone())
     } else {
@@ -79,10 +82,7 @@ impl Comparison<'_, '_> {
             Some(true) if is_same_multiset => Verdict::Equal,
             Some(true) => Verdict::SetAside(TIES),
             None => Verdict::SetAside(UNKNOWN_TIES),
-            Some(false) => {
-                let detail = format!("{} rows on the source, {} on Rutile", expected.count, actual.count);
-                Verdict::Different(kind.to_owned(), detail)
-            }
+            Some(false) => Verdict::Different(kind.to_owned(), String::new()),
         }
     }
 

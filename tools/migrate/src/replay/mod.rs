@@ -5,6 +5,7 @@
 
 mod answer;
 mod compare;
+mod example;
 mod report;
 mod session;
 mod statement;
@@ -18,6 +19,7 @@ use mysql_async::OptsBuilder;
 use rutile_parser::ast::{ObjectReference, Statement};
 use rutile_parser::lexer::Tok;
 use rutile_parser::{Digest, parse_one};
+use rutile_replication::zone::SourceZone;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::output::say;
 use rutile_transfer::remote::{RemoteServer, ServerArgs};
@@ -58,7 +60,8 @@ pub struct ReplayArgs {
     /// The time limit of each statement.
     #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=120))]
     pub timeout: u64,
-    /// Show a statement and its error message for each digest that differs. They may hold user data.
+    /// For each digest that differs, show a statement with its error, or with the column that differs and both
+    /// values. They may hold user data.
     #[arg(long)]
     pub show_data: bool,
 }
@@ -71,7 +74,12 @@ pub async fn run(args: &ReplayArgs) -> Result<()> {
     migration.source.server = RemoteServer(options.init(vec!["SET SESSION TRANSACTION READ ONLY"]).into());
     let mut conn = migration.source.connect().await?;
     let databases = migration.scope.source_databases(&mut conn).await?;
-    let initial = Session::initial(&mut conn, migration.source.parser_version()).await?;
+    let zone =
+        SourceZone::read(&migration.source).await?.name_on(&mut migration.control.connect().await?).await?;
+    if let Some(warning) = zone.warning() {
+        say(&warning);
+    }
+    let initial = Session::initial(&mut conn, migration.source.parser_version(), zone.name).await?;
     conn.disconnect().await?;
     let mut replay = Replay {
         migration: &migration,
@@ -211,11 +219,12 @@ impl<'a> Replay<'a> {
             return Ok(());
         }
         let digest = Digest::new(&request.lexed.sql, options).text();
-        let mut attempt = self.read(&request, session).await?;
+        let needs_example = self.report.shows_data && !self.report.has_difference(&digest);
+        let mut attempt = self.read(&request, session, needs_example).await?;
         if attempt.is_doubtful && !self.report.has_difference(&digest) {
             self.pair = None;
             tokio::time::sleep(RETRY_DELAY).await;
-            attempt = self.read(&request, session).await?;
+            attempt = self.read(&request, session, needs_example).await?;
         }
         self.report.add(digest, &logged.sql, attempt.verdict, attempt.times);
         Ok(())
@@ -268,7 +277,12 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    async fn read(&mut self, request: &Request<'_>, session: &mut Session) -> Result<Attempt> {
+    async fn read(
+        &mut self,
+        request: &Request<'_>,
+        session: &mut Session,
+        needs_example: bool,
+    ) -> Result<Attempt> {
         let migration = self.migration;
         let lexed = &request.lexed;
         let Pair { source, copy, objects, .. } = self.pair().await?;
@@ -333,12 +347,17 @@ impl<'a> Replay<'a> {
         if usage.calls_unknown {
             return Ok(Verdict::SetAside("call a function whose effects are unknown").into());
         }
-        let verdict = if usage.is_volatile {
+        let mut verdict = if usage.is_volatile {
             Verdict::SetAside("depend on chance, the session or the server")
         } else {
             let mut comparison = Comparison { source, lexed, query: &query, expected: &expected };
             comparison.verdict(&actual).await
         };
+        if let Verdict::Different(_, detail) = &mut verdict
+            && needs_example
+        {
+            *detail = example::describe([source, copy], &lexed.sql, [&expected, &actual]).await;
+        }
         let is_doubtful = usage.is_unversioned && matches!(verdict, Verdict::Different(..));
         Ok(Attempt { verdict, times: Some([expected.elapsed, actual.elapsed]), is_doubtful })
     }

@@ -9,11 +9,12 @@ use mysql_async::{Conn, Row};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::quote_name as quoted;
 use rutile_replication::source::{Flavor, text};
+use rutile_replication::zone::SYSTEM;
 use rutile_transfer::error::{Error, Result};
 use rutile_transfer::remote::error_code;
 use rutile_types::SqlMode;
 
-use super::answer::Answer;
+use super::answer::{Answer, Visitor};
 use super::statement::Objects;
 use crate::paired::Migration;
 
@@ -51,6 +52,8 @@ pub struct Session {
     variables: BTreeMap<String, String>,
     /// See [`ParseOptions::source_version`].
     source_version: u32,
+    /// The copy's name for the source's `SYSTEM` zone.
+    system_zone: String,
 }
 
 fn is_plain(value: &str) -> bool {
@@ -59,8 +62,8 @@ fn is_plain(value: &str) -> bool {
 
 impl Session {
     /// Reads the state of a new connection to the source that uses utf8mb4.
-    pub async fn initial(conn: &mut Conn, source_version: u32) -> Result<Session> {
-        let mut session = Session { source_version, ..Session::default() };
+    pub async fn initial(conn: &mut Conn, source_version: u32, system_zone: String) -> Result<Session> {
+        let mut session = Session { source_version, system_zone, ..Session::default() };
         conn.query_drop("SET NAMES utf8mb4, sql_mode = DEFAULT, time_zone = DEFAULT").await?;
         session.read_settings(conn).await?;
         Ok(session)
@@ -119,6 +122,7 @@ impl Session {
         for (name, value) in SETTINGS.into_iter().zip(&self.settings) {
             items.push(match name {
                 "sql_mode" if is_copy => format!("sql_mode = '{}'", self.known_modes()),
+                "time_zone" if is_copy && value == SYSTEM => format!("time_zone = '{}'", self.system_zone),
                 // MariaDB's EMPTY_STRING_IS_NULL would make an empty literal NULL.
                 "sql_mode" if value.is_empty() => "sql_mode = 0".to_owned(),
                 "character_set_results" if value.is_empty() => format!("{name} = NULL"),
@@ -230,12 +234,23 @@ impl<'a> Side<'a> {
 
     /// Runs a statement within the time limit, and then releases its metadata locks.
     pub async fn run(&mut self, sql: &[u8], like: Option<&Answer>, counts_rows: bool) -> Outcome {
+        self.run_visiting(sql, like, counts_rows, &mut |_, _| {}).await
+    }
+
+    /// Does the same as [`Side::run`], and passes each row to `visit`.
+    pub async fn run_visiting(
+        &mut self,
+        sql: &[u8],
+        like: Option<&Answer>,
+        counts_rows: bool,
+        visit: Visitor<'_>,
+    ) -> Outcome {
         if self.is_broken {
             return Err(Failure { code: 0, message: "the snapshot is lost".to_owned(), is_transient: true });
         }
         let conn = &mut self.conn;
         let work = async move {
-            let mut outcome = Answer::fetch(conn, sql, like).await;
+            let mut outcome = Answer::fetch(conn, sql, like, visit).await;
             if let Ok(answer) = &mut outcome
                 && counts_rows
             {

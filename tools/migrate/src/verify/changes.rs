@@ -20,7 +20,7 @@ use rutile_transfer::error::{Error, Result};
 use rutile_transfer::load::TableName;
 
 /// The number of keys from which a table is compared entirely, and that number for all tables.
-const TABLE_KEYS_MAX: usize = 250_000;
+pub const TABLE_KEYS_MAX: usize = 250_000;
 const KEYS_MAX: usize = 1_000_000;
 /// The number of keys in a query, if they have one column and if they have more.
 const LIST_KEYS_MAX: usize = 1000;
@@ -36,7 +36,7 @@ pub struct Lookup {
 }
 
 /// The rows to compare.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Changes {
     /// The tables that are compared entirely.
     pub whole: BTreeSet<TableName>,
@@ -52,6 +52,11 @@ impl Changes {
             self.keys.retain(|lookup, _| lookup.table != *id && lookup.origin != *id);
             self.key_count = self.keys.values().map(BTreeSet::len).sum();
         }
+    }
+
+    /// Returns whether any rows are named by their keys.
+    pub fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
     }
 
     pub fn add_keys(&mut self, lookup: Lookup, keys: Vec<Vec<String>>) {
@@ -156,7 +161,7 @@ pub async fn read_log(
         xids: HashSet::new(),
     };
     let interrupted = |error: CursorError| match error {
-        CursorError::Closed => failure("it has been closed"),
+        CursorError::Closed => Error::Connection(failure("it has been closed").to_string()),
         CursorError::Silent => failure("it does not answer"),
         CursorError::Failed(error) => error,
         CursorError::Malformed(error) => failure(&error.to_string()),
@@ -185,7 +190,7 @@ impl Reader<'_> {
         match event.header().event_type_raw() {
             kind::QUERY => {
                 let query: QueryEvent<'_> = event.read_event()?;
-                if query.query_raw() != b"BEGIN" {
+                if query.query_raw() != b"BEGIN" && !self.is_counter_raise(&query.query()) {
                     self.statement(&LoggedStatement::new(&query, 0, self.is_mariadb, self.source_version))?;
                 }
             }
@@ -202,7 +207,7 @@ impl Reader<'_> {
                 let Some(table) = self.schema.get(&name) else { return Ok(()) };
                 let id = self.schema.scope.key(&name);
                 let mut changes = self.changes.lock();
-                match RowDecoder::new(Arc::clone(table), &map, self.is_mariadb) {
+                match RowDecoder::new(Arc::clone(table), &map, self.is_mariadb, &self.schema.scope) {
                     Ok(decoder) if !table.key.is_empty() && !changes.whole.contains(&id) => {
                         self.decoders.insert(table_id(event), decoder);
                     }
@@ -228,6 +233,15 @@ impl Reader<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a statement is one with which a cutover raises a counter. That changes no row.
+    fn is_counter_raise(&self, sql: &str) -> bool {
+        let parts = sql.strip_prefix("ALTER TABLE ").and_then(|rest| rest.rsplit_once(" AUTO_INCREMENT = "));
+        parts.is_some_and(|(name, next)| {
+            next.parse::<u64>().is_ok()
+                && self.schema.tables().iter().any(|table| table.name.quoted() == name)
+        })
     }
 
     /// Adds the keys of rows, and the children that their change may have changed.

@@ -1,11 +1,12 @@
 //! `rutile migrate verify`: compares the data of the source and the cluster, and names the rows that differ.
 
+mod baseline;
 mod changes;
 mod report;
 mod rows;
 mod tables;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
@@ -19,10 +20,13 @@ use rutile_replication::snapshot::{BEGIN_SNAPSHOT, REPEATABLE_READ, Snapshot};
 use rutile_replication::source::{Flavor, Source, read_error, text};
 use rutile_schema::model::replica::{BinlogPosition, ReplicaSettings};
 use rutile_transfer::error::{Error, Result};
+use rutile_transfer::load::TableName;
 use rutile_transfer::output::say;
 use rutile_transfer::remote::ServerArgs;
 use tokio::task::JoinSet;
 
+pub use self::baseline::{Baseline, StoredBaseline};
+pub use self::changes::TABLE_KEYS_MAX;
 use self::changes::{Changes, read_log};
 use self::report::Report;
 use self::rows::{Difference, Values};
@@ -55,15 +59,29 @@ pub struct Verification {
     /// The position of the source's snapshot.
     pub position: BinlogPosition,
     report: Report,
-    /// The [`Source::identity`] and the file positions of the source's and the cluster's log from which on
-    /// the snapshots may lack changes. The cluster's log may be off.
-    source_log: (String, BinlogPosition),
-    copy_log: Option<(String, BinlogPosition)>,
+    /// The state from which the next comparison can continue.
+    pub baseline: Baseline,
+    /// The baseline without row keys. `None` if that would lose a difference, or the cluster's log is off.
+    pub stored_baseline: Option<StoredBaseline>,
+    /// Why [`compare_changed`] had to read all rows, if it had to.
+    pub unknown_changes: Option<String>,
 }
 
 impl Verification {
     pub fn is_equal(&self) -> bool {
         self.report.is_equal()
+    }
+
+    /// Returns the tables whose differences cannot be looked up by key, and the conditions that select the
+    /// differing rows of the others. Tables are named by [`Scope::key`].
+    pub fn differences(&self) -> (Vec<TableName>, HashMap<TableName, Vec<String>>) {
+        let recheck = &self.report.recheck;
+        (recheck.whole.iter().cloned().collect(), recheck.conditions())
+    }
+
+    /// Returns whether a row differs although neither log has changed it since the previous comparison.
+    pub fn has_lasting_differences(&self) -> bool {
+        self.report.has_lasting_differences
     }
 
     /// Returns the number of the source's rows that were read.
@@ -92,7 +110,7 @@ pub async fn run(args: &VerifyArgs) -> Result<()> {
         return Ok(());
     }
     Err(Error::Import(
-        "the data differs: repair what is named, or copy it again, and repeat the comparison".to_owned(),
+        "the data differs; while the job runs, `rutile migrate repair` replaces what is named".to_owned(),
     ))
 }
 
@@ -112,19 +130,56 @@ pub async fn compare_unpaired(migration: &Migration, jobs: usize) -> Result<Veri
 /// do not tell, it compares everything.
 ///
 /// `since` may come from another job between the same servers, or from [`compare_unpaired`].
-pub async fn compare_changed(
-    migration: &Migration,
-    since: &Verification,
-    jobs: usize,
-) -> Result<Verification> {
+pub async fn compare_changed(migration: &Migration, since: &Baseline, jobs: usize) -> Result<Verification> {
     compare(migration, Extent::Since(since), jobs).await
+}
+
+/// The tables that [`compare_changed`] reads entirely.
+#[derive(Default)]
+pub struct Forecast {
+    /// The tables of which any change suffices, because their rows cannot be looked up by a key.
+    pub unkeyed: Vec<String>,
+    /// The tables that it would read now.
+    pub changed: Vec<String>,
+    /// Why it would read all tables, if it would.
+    pub unknown_changes: Option<String>,
+}
+
+/// Tells which tables [`compare_changed`] reads entirely, without reading any rows.
+pub async fn forecast(migration: &Migration, since: Option<&Baseline>) -> Result<Forecast> {
+    let source = Source { uses_gtids: false, ..migration.source.clone() };
+    let mut theirs = source.connect().await?;
+    let mut ours = migration.control.connect().await?;
+    let tables = Tables::read(&mut theirs, &source, &mut ours, &migration.scope).await?;
+    let names = |test: &dyn Fn(&Pair) -> bool| {
+        tables.pairs.iter().filter(|pair| test(pair)).map(|pair| pair.copy_name.to_string()).collect()
+    };
+    // On the way back, rows that are under way differ, and are looked up by the keys that were read.
+    let lacks_literal =
+        |pair: &Pair| pair.key.iter().any(|index| pair.fields[*index].literal(b"0").is_none());
+    let unkeyed = names(&|pair| pair.key.is_empty() || (migration.is_reversed && lacks_literal(pair)));
+    let mut forecast = Forecast { unkeyed, ..Forecast::default() };
+    if let Some(since) = since {
+        let end = log_end(&source, &mut theirs).await?;
+        let cluster = cluster_log(&migration.control, &mut ours).await?;
+        match find_changes(since, (&source, &end), cluster.as_ref(), &tables).await {
+            Ok(logged) => {
+                let is_whole = |id| logged.whole.contains(id) || since.recheck.whole.contains(id);
+                let changed = tables.pairs.iter().filter(|pair| is_whole(&pair.id));
+                forecast.changed = changed.map(|pair| pair.copy_name.to_string()).collect();
+            }
+            Err(error @ Error::Connection(_)) => return Err(error),
+            Err(error) => forecast.unknown_changes = Some(error.to_string()),
+        }
+    }
+    Ok(forecast)
 }
 
 #[derive(Clone, Copy)]
 enum Extent<'a> {
     All,
     Unpaired,
-    Since(&'a Verification),
+    Since(&'a Baseline),
 }
 
 async fn compare(migration: &Migration, extent: Extent<'_>, jobs: usize) -> Result<Verification> {
@@ -161,31 +216,41 @@ async fn compare_once(
         }
         Extent::All | Extent::Since(_) => migration.snapshots(jobs).await?,
     };
-    let tables = Tables::read(&mut theirs[0], source.flavor, &mut ours[0], &migration.scope).await?;
+    let tables = Tables::read(&mut theirs[0], &source, &mut ours[0], &migration.scope).await?;
     if is_first && !tables.unpaired.is_empty() {
         // The snapshots do not cover definitions.
         return Err(Error::Connection("a definition may have just changed".to_owned()));
     }
     let end = log_end(&source, &mut theirs[0]).await?;
     let cluster = cluster_log(&migration.control, &mut ours[0]).await?;
-    let mut changes = None;
-    let mut note = None;
+    let mut selection = None;
+    let mut unknown_changes = None;
     if let Extent::Since(since) = extent {
         match find_changes(since, (&source, &end), cluster.as_ref(), &tables).await {
-            Ok(found) => changes = Some(found),
-            Err(error) => {
-                note = Some(format!("all rows were compared, because the changes are unknown: {error}"))
-            }
+            Ok(logged) => selection = Some(Selection { logged, recheck: since.recheck.clone() }),
+            // The next try can read the logs, which is much shorter than reading everything.
+            Err(error @ Error::Connection(_)) => return Err(error),
+            Err(error) => unknown_changes = Some(error.to_string()),
         }
     }
-    let mut report = compare_tables(theirs, source.flavor, ours, tables, changes).await?;
-    report.notes.extend(note);
-    Ok(Verification {
-        position,
-        report,
+    let mut report = compare_tables(theirs, source.flavor, ours, tables, selection).await?;
+    if let Some(reason) = &unknown_changes {
+        report.notes.insert(format!("all rows were compared, because the changes are unknown: {reason}"));
+    }
+    let baseline = Baseline {
         source_log: (source.identity().to_owned(), earlier.unwrap_or(end)),
         copy_log: cluster.map(|(cluster, end)| (cluster.identity().to_owned(), end)),
-    })
+        recheck: report.recheck.clone(),
+    };
+    let stored_baseline = match extent {
+        _ if !report.recheck.has_keys() => StoredBaseline::new(&baseline, &report.recheck),
+        // The logs since the previous comparison have the keys of all rows that differ.
+        Extent::Since(since) if unknown_changes.is_none() && !report.has_lasting_differences => {
+            StoredBaseline::new(since, &report.recheck)
+        }
+        _ => None,
+    };
+    Ok(Verification { position, report, baseline, stored_baseline, unknown_changes })
 }
 
 async fn begin(mut conn: Conn) -> Result<Conn> {
@@ -226,7 +291,7 @@ async fn cluster_log(control: &JobControl, conn: &mut Conn) -> Result<Option<(So
 /// Reads both logs, since each can lack what the other has: cascades, replicated changes, or writes to one
 /// side only.
 async fn find_changes(
-    since: &Verification,
+    since: &Baseline,
     (source, end): (&Source, &BinlogPosition),
     cluster: Option<&(Source, BinlogPosition)>,
     tables: &Tables,
@@ -240,7 +305,7 @@ async fn find_changes(
         return Err(Error::Import("the source is another server now".to_owned()));
     }
     let schema = &tables.schema;
-    let changes = Mutex::new(since.report.recheck.clone());
+    let changes = Mutex::new(Changes::default());
     let reading_copy = async {
         match copy_log {
             Some((cluster, from, to)) => read_log(cluster, from, to, schema, &changes).await,
@@ -278,7 +343,7 @@ async fn compare_without_job(control: &JobControl, args: &VerifyArgs) -> Result<
     if let Some(name) = scope.missing_database(&scope.source_databases(&mut theirs[0]).await?) {
         return Err(Error::Import(format!("the source has no database {name} that this account can see")));
     }
-    let tables = Tables::read(&mut theirs[0], source.flavor, &mut ours[0], &scope).await?;
+    let tables = Tables::read(&mut theirs[0], &source, &mut ours[0], &scope).await?;
     let mut report = compare_tables(theirs, source.flavor, ours, tables, None).await?;
     if !report.is_equal() {
         report
@@ -303,47 +368,87 @@ struct Work {
     source_flavor: Flavor,
 }
 
-/// Compares the rows of `changes`, or all, on each pair of connections at once.
-async fn compare_tables(
-    source: Vec<Conn>,
-    source_flavor: Flavor,
-    copy: Vec<Conn>,
-    tables: Tables,
-    changes: Option<Changes>,
-) -> Result<Report> {
-    let mut report = Report::default();
+/// The rows that [`compare_changed`] reads.
+struct Selection {
+    /// The rows that either log has changed since the previous comparison.
+    logged: Changes,
+    /// The rows that differed in it.
+    recheck: Changes,
+}
+
+/// Returns the parts of `pairs` that `changes` selects, or all.
+fn select<'a>(
+    pairs: impl Iterator<Item = &'a Arc<Pair>>,
+    changes: Option<&Changes>,
+) -> VecDeque<(Arc<Pair>, Part)> {
     let mut queue = VecDeque::new();
-    let mut conditions = changes.as_ref().map(Changes::conditions).unwrap_or_default();
-    for pair in &tables.pairs {
-        if changes.as_ref().is_none_or(|changes| changes.whole.contains(&pair.id)) {
+    let mut conditions = changes.map(Changes::conditions).unwrap_or_default();
+    for pair in pairs {
+        if changes.is_none_or(|changes| changes.whole.contains(&pair.id)) {
             // A table that cannot be split takes longest, so it begins first.
             let place = if pair.range_field().is_none() { 0 } else { queue.len() };
             queue.insert(place, (Arc::clone(pair), Part::Rest(None)));
         } else if let Some(selected) = conditions.remove(&pair.id) {
             queue.extend(selected.into_iter().map(|condition| (Arc::clone(pair), Part::Selected(condition))));
-        } else {
-            continue;
         }
-        report.tables += 1;
     }
+    queue
+}
+
+/// Compares the rows of `selection`, or all, on each pair of connections at once.
+async fn compare_tables(
+    source: Vec<Conn>,
+    source_flavor: Flavor,
+    copy: Vec<Conn>,
+    tables: Tables,
+    selection: Option<Selection>,
+) -> Result<Report> {
+    let mut report = Report::default();
+    let queue = select(tables.pairs.iter(), selection.as_ref().map(|selection| &selection.logged));
+    let rechecked = selection.map_or_else(VecDeque::new, |Selection { logged, recheck }| {
+        select(tables.pairs.iter().filter(|pair| !logged.whole.contains(&pair.id)), Some(&recheck))
+    });
+    report.tables = queue.iter().chain(&rechecked).map(|(pair, _)| &pair.id).collect::<HashSet<_>>().len();
     for id in &tables.unequal {
         report.recheck.add_table(id);
     }
     report.unpaired = tables.unpaired;
     let work =
         Arc::new(Work { queue: tokio::sync::Mutex::new(queue), report: Mutex::new(report), source_flavor });
-    let mut workers = JoinSet::new();
-    for (source, copy) in source.into_iter().zip(copy) {
-        workers.spawn(run_worker(Arc::clone(&work), source, copy));
+    let mut conns = run_workers(&work, source.into_iter().zip(copy).collect()).await?;
+    let logged_differences = work.report.lock().recheck.clone();
+    *work.queue.lock().await = rechecked;
+    // The logs were read up to the first pair's snapshots. On the way back, the others may be later.
+    let mut others = conns.split_off(1);
+    others.append(&mut run_workers(&work, conns).await?);
+    for (mut source, mut copy) in others {
+        // The transactions must have ended before a caller changes definitions.
+        source.query_drop("ROLLBACK").await?;
+        copy.query_drop("ROLLBACK").await?;
     }
-    while let Some(result) = workers.join_next().await {
-        result.map_err(|error| Error::Import(format!("the comparison has failed: {error}")))??;
-    }
-    let report = std::mem::take(&mut *work.report.lock());
+    let mut report = std::mem::take(&mut *work.report.lock());
+    report.has_lasting_differences = report.recheck != logged_differences;
+    report.notes.extend(tables.pairs.iter().flat_map(|pair| pair.notes()));
     Ok(report)
 }
 
-async fn run_worker(work: Arc<Work>, mut source: Conn, mut copy: Conn) -> Result<()> {
+/// Empties the queue on connections to the source and the copy, and returns those in the same order.
+async fn run_workers(work: &Arc<Work>, conns: Vec<(Conn, Conn)>) -> Result<Vec<(Conn, Conn)>> {
+    let mut workers = JoinSet::new();
+    for (index, (source, copy)) in conns.into_iter().enumerate() {
+        let worker = run_worker(Arc::clone(work), source, copy);
+        workers.spawn(async move { (index, worker.await) });
+    }
+    let mut conns = BTreeMap::new();
+    while let Some(joined) = workers.join_next().await {
+        let (index, result) =
+            joined.map_err(|error| Error::Import(format!("the comparison has failed: {error}")))?;
+        conns.insert(index, result?);
+    }
+    Ok(conns.into_values().collect())
+}
+
+async fn run_worker(work: Arc<Work>, mut source: Conn, mut copy: Conn) -> Result<(Conn, Conn)> {
     let releases_locks = work.source_flavor != Flavor::Rutile;
     if releases_locks {
         source.query_drop("SAVEPOINT unlocked").await?;
@@ -360,9 +465,7 @@ async fn run_worker(work: Arc<Work>, mut source: Conn, mut copy: Conn) -> Result
             source.query_drop("ROLLBACK TO unlocked").await?;
         }
     }
-    // The transactions must have ended before a caller changes definitions.
-    source.query_drop("ROLLBACK").await?;
-    Ok(copy.query_drop("ROLLBACK").await?)
+    Ok((source, copy))
 }
 
 /// Takes the next rows off the queue, and returns their condition.

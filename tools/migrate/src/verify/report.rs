@@ -36,6 +36,8 @@ pub struct Report {
     pub notes: BTreeSet<String>,
     /// The differences that the next comparison must check again.
     pub recheck: Changes,
+    /// Whether a row differs although neither log has changed it since the previous comparison.
+    pub has_lasting_differences: bool,
     differences: BTreeMap<TableName, Differences>,
     line_count: usize,
 }

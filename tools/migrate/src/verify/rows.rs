@@ -5,21 +5,22 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::Ordering;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Value};
 use rutile_replication::source::read_error;
+use rutile_replication::values::{json, text};
 use rutile_transfer::error::Result;
+use rutile_types::json::typed;
 
-use super::tables::{Kind, Pair};
+use super::tables::{Field, Kind, Pair};
 
 const BUCKETS: usize = 4096;
 /// Memory of the rows that a pass keeps.
 const PASS_BYTES_MAX: usize = 128 << 20;
 /// Memory of a value besides its bytes.
 const OVERHEAD_BYTES: usize = 48;
-/// The relative error with which servers parse the fractions in JSON text.
-const JSON_ERROR_MAX: f64 = 4.0 * f64::EPSILON;
 
 /// The values of a row's fields.
 pub type Values = Vec<Option<Vec<u8>>>;
@@ -110,68 +111,56 @@ fn bucket_of(pair: &Pair, row: &Values) -> usize {
     hash as usize % BUCKETS
 }
 
-/// Returns what two versions of a row have in common: the key, or else all values, with JSON's fractions
-/// rounded.
+/// Returns what two versions of a row have in common: the key, or else all values.
 fn identity(pair: &Pair, row: &Values) -> Values {
-    if !pair.key.is_empty() {
-        return pair.key.iter().map(|index| row[*index].clone()).collect();
+    if pair.key.is_empty() {
+        return row.clone();
     }
-    let values = pair.fields.iter().zip(row).map(|(field, value)| match (field.kind, value) {
-        (Kind::Json, Some(json)) => Some(map_fractions(json, |number| (number as f32).to_string())),
-        _ => value.clone(),
-    });
-    values.collect()
+    pair.key.iter().map(|index| row[*index].clone()).collect()
 }
 
-/// Gives floating-point numbers one spelling. For example, MySQL 5.7 prints JSON's `1.0` as `1`.
-fn normalize(pair: &Pair, row: Vec<Value>) -> Values {
-    let values = row.into_iter().zip(&pair.fields).map(|(value, field)| match (value, field.kind) {
-        (Value::Bytes(text), Kind::Float | Kind::Json) => {
-            Some(map_fractions(&text, |number| number.to_string()))
-        }
-        (Value::Bytes(bytes), _) => Some(bytes),
-        _ => None,
-    });
-    values.collect()
-}
-
-/// Rewrites the numbers of JSON text that are not 64-bit integers.
-fn map_fractions(json: &[u8], mut write: impl FnMut(f64) -> String) -> Vec<u8> {
-    let mut output = Vec::with_capacity(json.len());
-    let mut rest = json;
-    let mut is_quoted = false;
-    while let Some(&first) = rest.first() {
-        let is_number = !is_quoted && (first == b'-' || first.is_ascii_digit());
-        let length = match first {
-            _ if is_number => rest.iter().take_while(|byte| b"+-.eE0123456789".contains(byte)).count(),
-            b'\\' => rest.len().min(2),
-            _ => 1,
-        };
-        let (token, after) = rest.split_at(length);
-        let text = if is_number { std::str::from_utf8(token).unwrap_or_default() } else { "" };
-        let is_exact = !is_number || text.parse::<u64>().is_ok() || text.parse::<i64>().is_ok_and(|n| n != 0);
-        match (!is_exact).then(|| text.parse::<f64>()) {
-            // The addition turns -0 into 0.
-            Some(Ok(number)) => output.extend_from_slice(write(number + 0.0).as_bytes()),
-            _ => output.extend_from_slice(token),
-        }
-        is_quoted ^= first == b'"';
-        rest = after;
-    }
-    output
-}
-
-fn is_same_json(a: &[u8], b: &[u8]) -> bool {
-    let [(a_text, a_numbers), (b_text, b_numbers)] = [a, b].map(|json| {
-        let mut numbers = Vec::new();
-        let text = map_fractions(json, |number| {
-            numbers.push(number);
-            "?".to_owned()
+/// Returns the fields of a row of either side, such that identical values have the same bytes.
+fn normalize(pair: &Pair, mut row: Vec<Value>) -> Values {
+    let mut values = Vec::with_capacity(pair.fields.len());
+    for (index, field) in pair.fields.iter().enumerate() {
+        values.push(match std::mem::replace(&mut row[index], Value::NULL) {
+            Value::Bytes(bytes) => Some(normalize_value(field, bytes, &row)),
+            _ => None,
         });
-        (text, numbers)
-    });
-    a_text == b_text
-        && a_numbers.iter().zip(&b_numbers).all(|(a, b)| (a - b).abs() <= a.abs() * JSON_ERROR_MAX)
+    }
+    values
+}
+
+/// A value that cannot be understood keeps its bytes, and so differs from what the copy can hold.
+fn normalize_value(field: &Field, mut bytes: Vec<u8>, row: &[Value]) -> Vec<u8> {
+    if let Some(charset) = field.changed_charset
+        && text::exact(charset, &bytes).is_none()
+    {
+        bytes = charset.encode(&text::nearest(charset, &bytes)).into_owned();
+        field.has_changed_text.store(true, Ordering::Relaxed);
+    }
+    let text = || std::str::from_utf8(&bytes).ok();
+    let normal = match field.kind {
+        Kind::Float => text().and_then(|text| text.parse::<f64>().ok()).map(|number| number.to_string()),
+        Kind::Json => text().and_then(|text| normalize_json(field, text, row)),
+        _ => None,
+    };
+    normal.map_or(bytes, String::into_bytes)
+}
+
+fn normalize_json(field: &Field, text: &str, row: &[Value]) -> Option<String> {
+    let (reading, places) = field.json.clone()?;
+    // The copy's rows are typed already, and end before these places.
+    let with_types = match row.get(places).map(|types| reading.add_types(text, types)) {
+        Some(Err(reason)) => return Some(format!("{text}: {reason}")),
+        Some(Ok(with_types)) => with_types,
+        None => None,
+    };
+    let mut document = typed::parse(with_types.as_deref().unwrap_or(text)).ok()?;
+    if field.hides_types {
+        json::hide_types(&mut document);
+    }
+    Some(typed::to_text(&document))
 }
 
 /// Matches the source's surplus rows with the copy's surplus rows.
@@ -186,14 +175,9 @@ fn explain(pair: &Pair, surplus: HashMap<Values, i64>, report: &mut impl FnMut(&
             while count > 0
                 && let Some((other, other_count)) = ours.pop_first()
             {
-                let differs = |index: &usize| match (pair.fields[*index].kind, &row[*index], &other[*index]) {
-                    (Kind::Json, Some(a), Some(b)) => !is_same_json(a, b),
-                    (_, a, b) => a != b,
-                };
-                let changed: Vec<usize> = (0..row.len()).filter(differs).collect();
-                if !changed.is_empty() {
-                    report(&row, Difference::Changed(changed));
-                }
+                let changed: Vec<usize> =
+                    (0..row.len()).filter(|index| row[*index] != other[*index]).collect();
+                report(&row, Difference::Changed(changed));
                 if other_count > count {
                     ours.insert(other, other_count - count);
                 }
@@ -206,22 +190,5 @@ fn explain(pair: &Pair, surplus: HashMap<Values, i64>, report: &mut impl FnMut(&
         for (row, count) in ours {
             report(&row, Difference::Extra(count));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_spelling_of_numbers_is_ignored() {
-        let normal = |json: &str| map_fractions(json.as_bytes(), |number| number.to_string());
-        assert_eq!(normal("[1.0, 1.50, 1e3, -0.0, true]"), normal("[1, 1.5, 1000, -0, true]"));
-        assert_ne!(normal(r#"["\"1.0"]"#), normal(r#"["\"1"]"#));
-        assert_ne!(normal("9007199254740993"), normal("9007199254740992"));
-        assert!(
-            is_same_json(b"[0.30000000000000004]", b"[0.3]")
-                && !is_same_json(b"[0.30000000000001]", b"[0.3]")
-        );
     }
 }

@@ -4,11 +4,14 @@
 use rutile_error::{Error, Result, Warning, WarningLevel};
 use rutile_executor::context::StatementContext;
 use rutile_expr::convert::assignment::{AssignTarget, assign};
-use rutile_parser::ast::{GetDiagnostics, Signal};
+use rutile_parser::ast::{CONDITION_ITEMS, GetDiagnostics, Signal};
 use rutile_types::{Collation, Datum, FieldType};
+use serde::{Deserialize, Serialize};
 
-use super::call;
+use super::{ProgramState, call};
 use crate::commands::Caller;
+use crate::runner::Frame;
+use crate::runner::checkpoint::{SavedLevel, unknown_state};
 
 /// Maximum length of MESSAGE_TEXT and of the other information items, in characters.
 const MESSAGE_CHARS_MAX: usize = 128;
@@ -89,6 +92,50 @@ impl Diagnostics {
     pub fn truncate(&mut self, depth: usize) {
         self.stack.truncate(depth);
     }
+}
+
+/// The serialized form of a [`Condition`].
+#[derive(PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SavedCondition {
+    #[serde(with = "SavedLevel")]
+    level: WarningLevel,
+    code: u16,
+    state: String,
+    message: String,
+    items: Option<Vec<(String, String)>>,
+}
+
+/// Returns what a checkpoint needs of the conditions besides the frame's warnings.
+pub(crate) fn save(programs: &ProgramState, frame: &Frame) -> Vec<SavedCondition> {
+    // The other fields are caches, or end with a statement.
+    let ProgramState { diagnostics, cache: _, sink: _, contexts: _ } = programs;
+    let Diagnostics { details, stack: _, clear_count: _ } = diagnostics;
+    if frame.warnings.count() == 0 {
+        return Vec::new();
+    }
+    let warnings = frame.warnings.list();
+    let is_current =
+        |condition: &&Condition| warnings.iter().any(|warning| warning.message == condition.message);
+    let save = |Condition { level, code, state, message, items }| {
+        let items =
+            items.map(|items| items.into_iter().map(|(name, value)| (name.to_owned(), value)).collect());
+        SavedCondition { level, code, state, message, items }
+    };
+    details.iter().filter(is_current).cloned().map(save).collect()
+}
+
+pub(crate) fn restore(programs: &mut ProgramState, conditions: Vec<SavedCondition>) -> Result<()> {
+    let restore_item = |(name, value): (String, String)| {
+        let known = CONDITION_ITEMS.iter().find(|known| **known == name);
+        Ok((*known.ok_or_else(|| unknown_state(&name))?, value))
+    };
+    for SavedCondition { level, code, state, message, items } in conditions {
+        let items =
+            items.map(|items| items.into_iter().map(restore_item).collect::<Result<_>>()).transpose()?;
+        programs.diagnostics.details.push(Condition { level, code, state, message, items });
+    }
+    Ok(())
 }
 
 /// Returns the conditions of the current diagnostics area.

@@ -6,7 +6,7 @@ use crate::bulk::load::{BulkLoad, LoadOutcome, OnDuplicate};
 use rutile_client::LockWait;
 use rutile_error::Result;
 use rutile_planner::context::FastPath;
-use rutile_planner::plan::InsertPlan;
+use rutile_planner::plan::{InsertPlan, InsertSource};
 
 /// Minimum number of rows for a bulk load. For fewer, a transaction is as fast.
 const ROWS_MIN: u64 = 16_384;
@@ -26,22 +26,22 @@ pub(super) enum BulkLoadState {
 impl BulkLoadState {
     pub fn for_plan(plan: &InsertPlan) -> BulkLoadState {
         // Triggers, and resolving conflicts with existing rows, need a transaction.
-        if !plan.table.triggers.is_empty() || plan.replace || !plan.on_duplicate.is_empty() {
-            BulkLoadState::Disabled
-        } else {
-            BulkLoadState::Pending
-        }
+        let needs_transaction =
+            !plan.table.triggers.is_empty() || plan.replace || !plan.on_duplicate.is_empty();
+        // The replication job loads ranges with LOAD DATA, and applies the log with INSERT.
+        let applies_log = plan.table.is_unpublished && !matches!(plan.source, InsertSource::File(_));
+        if needs_transaction || applies_log { BulkLoadState::Disabled } else { BulkLoadState::Pending }
     }
 }
 
 impl Inserter<'_> {
-    /// Starts a bulk load if there are many rows and the table was empty.
+    /// Starts a bulk load if there are many rows and the table was empty, or if the table is unpublished.
     pub(super) async fn begin_load(&mut self) -> Result<()> {
         if !matches!(self.load, BulkLoadState::Pending) || !self.ctx.allows(FastPath::BulkLoad) {
             return Ok(());
         }
         let bytes = self.ctx.txn.active_transaction().map_or(0, |txn| txn.size_bytes());
-        if self.counts.inserted < ROWS_MIN && bytes < BYTES_MIN {
+        if self.counts.inserted < ROWS_MIN && bytes < BYTES_MIN && !self.plan.table.is_unpublished {
             return Ok(());
         }
         let load = Box::pin(BulkLoad::begin(&self.plan.table, self.eval, &self.exec.statement)).await?;

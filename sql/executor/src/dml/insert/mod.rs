@@ -29,7 +29,7 @@ use crate::dml;
 use crate::dml::triggers;
 use crate::operator::ExecContext;
 use crate::writer::cascade::RowChange;
-use crate::writer::{KeyMode, TableWriter, UniqueConflict};
+use crate::writer::{KeyMode, TableWriter, UniqueConflict, is_unchanged};
 
 /// Runs an INSERT, REPLACE or LOAD DATA and records the outcome in the statement's effects.
 ///
@@ -532,6 +532,9 @@ impl<'a> Inserter<'a> {
         if new_rows.is_empty() {
             return Ok(());
         }
+        if self.plan.table.is_unpublished {
+            self.begin_load().await?;
+        }
         if let BulkLoadState::Active(_) = self.load {
             Box::pin(self.load_rows(new_rows)).await?;
         } else {
@@ -745,7 +748,7 @@ impl<'a> Inserter<'a> {
             // MySQL does not report the value of a row that INSERT … SELECT updates.
             _ => self.last_row_id = 0,
         }
-        if changed == old {
+        if is_unchanged(&old, &changed) {
             self.add_affected(u64::from(self.ctx.settings.found_rows));
             return triggers::after(self.ctx, table, TriggerEvent::Update, &old, &old).await;
         }
@@ -806,7 +809,7 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
                 .triggers
                 .iter()
                 .any(|trigger| trigger.trigger().is_some_and(|on| on.event == TriggerEvent::Delete));
-        if !is_in_place || old != new.row {
+        if !is_in_place || !is_unchanged(&old, &new.row) {
             inserter.counts.deleted += 1;
             inserter.add_affected(1);
         }

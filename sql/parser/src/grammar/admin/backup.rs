@@ -11,13 +11,17 @@ impl Parser<'_> {
         self.bump();
         let is_restore = verb == "RESTORE";
         let mut options = BackupOptions::default();
-        if verb == "BACKUP" && self.eat_kw("STOP") {
-            return Ok(Statement::Backup(Box::new(Backup {
-                action: BackupAction::Stop,
-                objects: BackupObjects::AllDatabases,
-                url: self.url()?,
-                options,
-            })));
+        if verb == "BACKUP"
+            && let Some(word) = self.eat_any(&["STOP", "LIST"])
+        {
+            let action = if word == "STOP" { BackupAction::Stop } else { BackupAction::List };
+            let url = self.url()?;
+            if action == BackupAction::List && self.eat_kw("ENCRYPTION_PASSWORD") {
+                self.eat(Tok::Eq);
+                options.password = Some(self.password()?);
+            }
+            let objects = BackupObjects::AllDatabases;
+            return Ok(Statement::Backup(Box::new(Backup { action, objects, url, options })));
         }
         let objects = match self.eat_any(&["DATABASE", "SCHEMA", "TABLE"]) {
             // A backup may tell apart names that this cluster does not.
@@ -35,7 +39,13 @@ impl Parser<'_> {
         let mut kind = BackupKind::Full;
         let mut as_of = None;
         let action_options: &[_] = match verb {
-            "RESTORE" => &["AS", "WITHOUT", "ENCRYPTION_PASSWORD", "IGNORE_LOWER_CASE_TABLE_NAMES"],
+            "RESTORE" => &[
+                "AS",
+                "WITHOUT",
+                "ENCRYPTION_PASSWORD",
+                "IGNORE_LOWER_CASE_TABLE_NAMES",
+                "KEEP_EVENTS_ENABLED",
+            ],
             "EXPORT" => &["AS", "FORMAT", "DATES_AS_TEXT"],
             _ => &[
                 "INCREMENTAL",
@@ -65,6 +75,7 @@ impl Parser<'_> {
                 "FORMAT" => self.expect_kw("PARQUET")?,
                 "DATES_AS_TEXT" => options.dates_as_text = true,
                 "IGNORE_LOWER_CASE_TABLE_NAMES" => options.ignores_name_case = true,
+                "KEEP_EVENTS_ENABLED" => options.keeps_events_enabled = true,
                 "KEEP_VERSIONS" => {
                     options.keep_hours = Some(self.unsigned()?);
                     self.expect_kw("HOUR")?;

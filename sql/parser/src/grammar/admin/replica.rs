@@ -2,7 +2,7 @@
 
 use rutile_error::Result;
 
-use crate::ast::{ReplicaStatement, SourceOption, Statement};
+use crate::ast::{ObjectName, ReplicaStatement, ReplicationFilter, SourceOption, Statement};
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
@@ -11,19 +11,8 @@ impl Parser<'_> {
     pub fn change_replication(&mut self) -> Result<Statement> {
         self.bump();
         if self.eat_kws(&["REPLICATION", "FILTER"]) {
-            if !self.eat_kw("REPLICATE_DO_DB") {
-                let filter = self.upper_word()?;
-                return self.unsupported(&filter);
-            }
-            self.expect(Tok::Eq)?;
-            self.expect(Tok::LParen)?;
-            let databases = if self.is(Tok::RParen) { Vec::new() } else { self.comma_list(Self::ident)? };
-            self.expect(Tok::RParen)?;
-            if self.eat(Tok::Comma) {
-                let filter = self.upper_word()?;
-                return self.unsupported(&filter);
-            }
-            return self.for_channel(ReplicaStatement::ChangeFilter(databases));
+            let filters = self.comma_list(Self::replication_filter)?;
+            return self.for_channel(ReplicaStatement::ChangeFilter(filters));
         }
         if !self.eat_kw("MASTER") {
             self.expect_kws(&["REPLICATION", "SOURCE"])?;
@@ -31,6 +20,33 @@ impl Parser<'_> {
         self.expect_kw("TO")?;
         let options = self.comma_list(Self::source_option)?;
         self.for_channel(ReplicaStatement::ChangeSource(options))
+    }
+
+    fn replication_filter(&mut self) -> Result<ReplicationFilter> {
+        let name = self.upper_word()?;
+        Ok(match name.as_str() {
+            "REPLICATE_DO_DB" => ReplicationFilter::DoDatabases(self.filter_list(Self::ident)?),
+            "REPLICATE_DO_TABLE" => ReplicationFilter::DoTables(self.filter_list(Self::qualified_table)?),
+            "REPLICATE_IGNORE_TABLE" => {
+                ReplicationFilter::IgnoreTables(self.filter_list(Self::qualified_table)?)
+            }
+            _ => return self.unsupported(&name),
+        })
+    }
+
+    /// `= ([item, …])`
+    fn filter_list<T>(&mut self, item: fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+        self.expect(Tok::Eq)?;
+        self.expect(Tok::LParen)?;
+        let items = if self.is(Tok::RParen) { Vec::new() } else { self.comma_list(item)? };
+        self.expect(Tok::RParen)?;
+        Ok(items)
+    }
+
+    /// `database.table`
+    fn qualified_table(&mut self) -> Result<ObjectName> {
+        let name = self.object_name()?;
+        if name.schema.is_some() { Ok(name) } else { Err(self.error()) }
     }
 
     fn source_option(&mut self) -> Result<SourceOption> {
@@ -51,6 +67,8 @@ impl Parser<'_> {
             "SOURCE_GTID_SET" => SourceOption::GtidSet(self.string()?),
             "COPY_THREADS" => SourceOption::CopyThreads(self.unsigned()?),
             "COPY_RANGE_ROWS" => SourceOption::CopyRangeRows(self.unsigned()?),
+            "COPY_ROWS_PER_SECOND" => SourceOption::CopyRowsPerSecond(self.unsigned()?),
+            "ACCEPT_CHANGED_TEXT" => SourceOption::AcceptChangedText(self.unsigned()? != 0),
             "COPY_ACCOUNTS" => SourceOption::CopyAccounts(self.unsigned()? != 0),
             "IGNORE_LOWER_CASE_TABLE_NAMES" => SourceOption::IgnoreLowerCaseTableNames(self.unsigned()? != 0),
             _ => return self.unsupported(&name),
@@ -69,15 +87,22 @@ impl Parser<'_> {
         }
     }
 
-    /// Parses the rest of `ADMIN {HOLD | RELEASE | ALLOW} REPLICA …` after its first word, if it is such a
-    /// statement.
+    /// Parses the rest of `ADMIN verb REPLICA …` after its first word, if it is such a statement.
     pub fn admin_replica(&mut self) -> Result<Option<Statement>> {
         let statement = if self.eat_kws(&["HOLD", "REPLICA"]) {
             ReplicaStatement::Hold { until: if self.eat_kw("UNTIL") { Some(self.string()?) } else { None } }
         } else if self.eat_kws(&["RELEASE", "REPLICA"]) {
             ReplicaStatement::Release
+        } else if self.eat_kws(&["CHECK", "REPLICA", "SOURCE"]) {
+            ReplicaStatement::CheckSource { identity: self.string()? }
         } else if self.eat_kws(&["ALLOW", "REPLICA", "WRITES"]) {
             ReplicaStatement::AllowWrites
+        } else if self.eat_kws(&["RECOPY", "REPLICA", "TABLE"]) {
+            ReplicaStatement::Recopy(self.comma_list(Self::qualified_table)?)
+        } else if self.eat_kws(&["UNPUBLISH", "REPLICA", "TABLE"]) {
+            ReplicaStatement::Unpublish(self.qualified_table()?)
+        } else if self.eat_kws(&["PUBLISH", "REPLICA", "TABLE"]) {
+            ReplicaStatement::Publish(self.qualified_table()?)
         } else {
             return Ok(None);
         };

@@ -14,14 +14,15 @@ impl Parser<'_> {
         Ok(Statement::Undo(Box::new(Undo::List { table, since, limit: self.undo_limit()? })))
     }
 
-    /// `FLASHBACK TRANSACTION id [DRY RUN [LIMIT n]]`
+    /// `FLASHBACK TRANSACTION id [SKIP CONFLICTS] [DRY RUN [LIMIT n]]`
     pub fn flashback_transaction(&mut self) -> Result<Statement> {
         self.expect_kws(&["FLASHBACK", "TRANSACTION"])?;
         let id = self.unsigned()?;
+        let skips_conflicts = self.eat_kws(&["SKIP", "CONFLICTS"]);
         let undo = if self.eat_kws(&["DRY", "RUN"]) {
-            Undo::Preview { id, limit: self.undo_limit()? }
+            Undo::Preview { id, skips_conflicts, limit: self.undo_limit()? }
         } else {
-            Undo::Apply { id }
+            Undo::Apply { id, skips_conflicts }
         };
         Ok(Statement::Undo(Box::new(undo)))
     }

@@ -2,25 +2,9 @@
 
 use rutile_error::{Error, Result};
 
-use crate::ast::{ConditionValue, Expr, GetDiagnostics, Signal, Statement};
+use crate::ast::{CONDITION_ITEMS, ConditionValue, Expr, GetDiagnostics, Signal, Statement};
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
-
-/// The condition information items that SIGNAL can set.
-const CONDITION_ITEMS: &[&str] = &[
-    "CLASS_ORIGIN",
-    "SUBCLASS_ORIGIN",
-    "CONSTRAINT_CATALOG",
-    "CONSTRAINT_SCHEMA",
-    "CONSTRAINT_NAME",
-    "CATALOG_NAME",
-    "SCHEMA_NAME",
-    "TABLE_NAME",
-    "COLUMN_NAME",
-    "CURSOR_NAME",
-    "MESSAGE_TEXT",
-    "MYSQL_ERRNO",
-];
 
 impl Parser<'_> {
     /// `error_number | SQLSTATE [VALUE] 'state'`

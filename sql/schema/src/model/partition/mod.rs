@@ -193,6 +193,7 @@ impl TableInfo {
     pub fn renumber(&mut self, first: TableId) {
         self.id = first;
         self.original_id = None;
+        self.is_unpublished = false;
         if let Some(partitioning) = &mut self.partitioning {
             partitioning.renumber(first.0 + 1);
         }

@@ -18,6 +18,36 @@ pub fn is_system_database(name: &str) -> bool {
         .any(|system| system.eq_ignore_ascii_case(name))
 }
 
+/// A table or view of the source.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SourceTable {
+    pub database: String,
+    pub table: String,
+}
+
+impl std::fmt::Display for SourceTable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{}", self.database, self.table)
+    }
+}
+
+/// Selects among the tables and views of the followed databases. Both lists are sorted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TableFilter {
+    /// Unless this is empty, only these are followed.
+    pub included: Vec<SourceTable>,
+    /// These are not followed, even if they are included.
+    pub excluded: Vec<SourceTable>,
+}
+
+impl TableFilter {
+    /// Returns whether the filter selects everything.
+    pub fn is_empty(&self) -> bool {
+        self.included.is_empty() && self.excluded.is_empty()
+    }
+}
+
 /// The options of CHANGE REPLICATION SOURCE and CHANGE REPLICATION FILTER, except for the password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -42,6 +72,14 @@ pub struct ReplicaSettings {
     pub copies_accounts: bool,
     /// Whether the source may have another `lower_case_table_names`.
     pub ignores_name_case: bool,
+    #[serde(skip_serializing_if = "TableFilter::is_empty")]
+    pub tables: TableFilter,
+    /// The rate limit of the copy, over all of its connections. `None` and 0 mean that there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy_rows_per_s: Option<u64>,
+    /// Whether text that a column's character set cannot store here is replaced, instead of stopping the job.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accept_changed_text: bool,
 }
 
 impl Default for ReplicaSettings {
@@ -59,6 +97,9 @@ impl Default for ReplicaSettings {
             copy_range_rows: 0,
             copies_accounts: true,
             ignores_name_case: false,
+            tables: TableFilter::default(),
+            copy_rows_per_s: None,
+            accept_changed_text: false,
         }
     }
 }
@@ -125,9 +166,34 @@ pub struct ReplicaJob {
     pub settings: ReplicaSettings,
     pub password: Password,
     pub state: ReplicaState,
+    /// The last request to copy each table again. Those up to [`Checkpoint::recopied`] have been carried out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recopies: Vec<RecopyRequest>,
+}
+
+/// A table that ADMIN RECOPY REPLICA TABLE has named.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecopyRequest {
+    pub table: SourceTable,
+    /// The revision of that statement.
+    pub revision: u64,
 }
 
 impl ReplicaJob {
+    /// Returns the revision of the last request to copy a table again, or 0 if there has been none.
+    pub fn recopy_revision(&self) -> u64 {
+        self.recopies.iter().map(|request| request.revision).max().unwrap_or_default()
+    }
+
+    /// Returns whether the job has anything that a server of release 0.5 would ignore.
+    pub fn needs_release_0_6(&self) -> bool {
+        let settings = &self.settings;
+        !settings.tables.is_empty()
+            || settings.copy_rows_per_s.is_some()
+            || settings.accept_changed_text
+            || !self.recopies.is_empty()
+    }
+
     /// Returns the identity of the current run, if the job is running.
     pub fn run(&self) -> Option<u64> {
         match self.state {
@@ -180,6 +246,8 @@ pub struct ReplicaReport {
     pub copied_rows: u64,
     /// The source's estimate.
     pub total_rows: u64,
+    /// The recent rate of the copy, or 0 if no rows are being copied.
+    pub copy_rows_per_s: u64,
 }
 
 /// The result of ADMIN SHOW REPLICA.
@@ -191,6 +259,9 @@ pub struct ReplicaStatus {
     pub position: Option<BinlogPosition>,
     /// Whether the databases are complete as of `position`.
     pub is_copied: bool,
+    /// Whether the databases are incomplete only because some tables are being copied again.
+    #[serde(default)]
+    pub is_recopying: bool,
     pub report: ReplicaReport,
     /// Notes on everything that the job has skipped or translated.
     pub notes: Vec<String>,
@@ -231,16 +302,38 @@ impl ReplicaStatus {
 
     /// Describes the phase with its progress or lag.
     pub fn summary(&self) -> String {
-        let ReplicaReport { copied_tables, total_tables, copied_rows, lag_s, .. } = &self.report;
-        match (self.is_copied, lag_s) {
-            (false, _) => format!(
-                "{}, {} % copied ({copied_tables} of {total_tables} tables, {copied_rows} rows)",
-                self.phase(),
-                self.copy_percent()
-            ),
-            (true, Some(lag_s)) => format!("{}, lag {lag_s} s", self.phase()),
-            (true, None) => self.phase().to_owned(),
+        let ReplicaReport { copied_tables, total_tables, copied_rows, .. } = &self.report;
+        let mut summary = self.phase().to_owned();
+        if !self.is_copied {
+            let percent = self.copy_percent();
+            let again = if self.is_recopying { " again" } else { "" };
+            summary += &format!(
+                ", {percent} % copied{again} ({copied_tables} of {total_tables} tables, {copied_rows} rows)"
+            );
+            summary += &self.report.describe_rate();
         }
+        if let Some(lag_s) = self.report.lag_s {
+            summary += &format!(", lag {lag_s} s");
+        }
+        summary
+    }
+}
+
+impl ReplicaReport {
+    /// Describes the rate of the copy and the remaining time, as far as they are known.
+    fn describe_rate(&self) -> String {
+        let rate = self.copy_rows_per_s;
+        if rate == 0 || self.source.is_none() {
+            return String::new();
+        }
+        let time = match self.total_rows.saturating_sub(self.copied_rows).div_ceil(rate) {
+            // The source's estimate was too low.
+            0 => return format!(", {rate} rows/s"),
+            seconds @ ..120 => format!("{seconds} s"),
+            seconds @ ..7200 => format!("{} min", seconds / 60),
+            seconds => format!("{} h", seconds / 3600),
+        };
+        format!(", {rate} rows/s, about {time} left")
     }
 }
 
@@ -248,7 +341,11 @@ impl ReplicaStatus {
 #[derive(Debug, Clone, Default)]
 pub struct Checkpoint {
     pub position: Option<BinlogPosition>,
+    /// Whether the initial copy is complete.
     pub is_copied: bool,
+    /// The revision up to which all [requests to copy a table again](ReplicaJob::recopies) have been carried
+    /// out.
+    pub recopied: u64,
     /// Whatever else the runner needs in order to resume, in its own format.
     pub state: String,
 }
@@ -287,6 +384,26 @@ mod tests {
         assert!(settings.follows("shop", &schema) && !settings.follows("mysql", &schema));
         settings.databases.push("blog".to_owned());
         assert!(settings.follows("blog", &schema) && !settings.follows("shop", &schema));
+    }
+
+    #[test]
+    fn summary_has_the_rate_and_the_remaining_time() {
+        let report = ReplicaReport {
+            source: Some(SourceReport::default()),
+            total_tables: 2,
+            copied_rows: 100_000,
+            total_rows: 400_000,
+            copy_rows_per_s: 1000,
+            ..ReplicaReport::default()
+        };
+        let state = ReplicaState::Running { run: 1 };
+        let mut status = ReplicaStatus { state, report, ..ReplicaStatus::default() };
+        assert_eq!(
+            status.summary(),
+            "copying, 25 % copied (0 of 2 tables, 100000 rows), 1000 rows/s, about 5 min left"
+        );
+        status.report.total_rows = 90_000;
+        assert!(status.summary().ends_with("100000 rows), 1000 rows/s"), "{}", status.summary());
     }
 
     #[test]

@@ -144,7 +144,7 @@ fn stored_element(element: &Json, ty: &FieldType) -> Datum {
         Json::Double(value) => Datum::Double(*value),
         Json::Decimal(value) => Datum::Decimal(*value),
         Json::String(value) => Datum::String(value.clone()),
-        Json::Date(value) | Json::DateTime(value) => Datum::Time(*value),
+        Json::Date(value) | Json::DateTime(value) | Json::Timestamp(value) => Datum::Time(*value),
         Json::Time(value) => Datum::Duration(*value),
         Json::Opaque(_, bytes) => Datum::Bytes(bytes.clone()),
         Json::Null | Json::Bool(_) | Json::Array(_) | Json::Object(_) => Datum::Null,

@@ -60,17 +60,17 @@ fn bytes_to_code(bytes: &[u8]) -> u32 {
     }
 }
 
-fn code_to_bytes(number: u32) -> SmallVec<[u8; 4]> {
+fn code_to_bytes(number: u32) -> SmallVec<u8, 4> {
     let Some(index) = number.checked_sub(FOUR_BYTES) else {
         let bytes = number.to_be_bytes();
-        return SmallVec::from_slice(&bytes[bytes.iter().position(|b| *b != 0).unwrap_or(3)..]);
+        return SmallVec::from(&bytes[bytes.iter().position(|b| *b != 0).unwrap_or(3)..]);
     };
     let digit = |value: u32, first: u8| first + value as u8;
     let rest = index / 10;
     let d = digit(index % 10, 0x30);
     let c = digit(rest % 126, 0x81);
     let rest = rest / 126;
-    SmallVec::from_slice(&[digit(rest / 10, 0x81), digit(rest % 10, 0x30), c, d])
+    SmallVec::from(&[digit(rest / 10, 0x81), digit(rest % 10, 0x30), c, d])
 }
 
 /// Returns the linear index of a character among the four-byte GB18030 sequences, if it is one.
@@ -114,7 +114,7 @@ impl Codec {
     }
 
     /// Encodes one character.
-    pub fn encode(&self, c: char) -> Option<SmallVec<[u8; 4]>> {
+    pub fn encode(&self, c: char) -> Option<SmallVec<u8, 4>> {
         self.char_to_code(c).map(code_to_bytes)
     }
 

@@ -203,6 +203,16 @@ impl Charset {
         }
     }
 
+    /// Returns the byte offset of the first character of `text` that the character set cannot represent.
+    #[inline]
+    #[must_use]
+    pub fn find_unencodable(self, text: &str) -> Option<usize> {
+        if text.is_ascii() && self.is_ascii_compatible() {
+            return None;
+        }
+        text.find(|c| !self.can_encode(c))
+    }
+
     /// Returns the bytes that a client with this character set has sent for a string of a statement. A string
     /// that is invalid in it has been kept as UTF-8.
     #[must_use]
@@ -231,13 +241,13 @@ impl Charset {
     /// Appends the encoding of one character.
     pub fn encode_char(self, c: char, out: &mut impl Extend<u8>) {
         let code = c as u32;
-        let utf8 = |c: char| c.encode_utf8(&mut [0; 4]).bytes().collect::<SmallVec<[u8; 4]>>();
+        let utf8 = |c: char| c.encode_utf8(&mut [0; 4]).bytes().collect::<SmallVec<u8, 4>>();
         match self {
             _ if c.is_ascii() && self.is_ascii_compatible() => out.extend([c as u8]),
             Charset::Utf8mb4 | Charset::Binary => out.extend(utf8(c)),
             Charset::Utf8mb3 if code < 0x10000 => out.extend(utf8(c)),
             Charset::Latin1 => out.extend([latin1_byte(c).unwrap_or(b'?')]),
-            Charset::Utf8mb3 | Charset::Ascii => out.extend([b'?']),
+            Charset::Utf8mb3 | Charset::Ascii => out.extend(*b"?"),
             Charset::Ucs2 => out.extend(u16::try_from(code).unwrap_or(u16::from(b'?')).to_be_bytes()),
             Charset::Utf16 => {
                 c.encode_utf16(&mut [0; 2]).iter().for_each(|unit| out.extend(unit.to_be_bytes()))
@@ -248,7 +258,7 @@ impl Charset {
             Charset::Utf32 => out.extend(code.to_be_bytes()),
             _ => match codec::for_charset(self).encode(c) {
                 Some(bytes) => out.extend(bytes),
-                None => out.extend([b'?']),
+                None => out.extend(*b"?"),
             },
         }
     }
@@ -280,10 +290,10 @@ impl Charset {
         } else {
             Cow::Owned([&[0; 4][..missing], bytes].concat())
         };
-        let units = |read: fn([u8; 2]) -> u16| padded.chunks_exact(2).map(move |b| read([b[0], b[1]]));
+        let units = |read: fn([u8; 2]) -> u16| padded.as_chunks::<2>().0.iter().map(move |b| read(*b));
         match self {
             Charset::Utf32 => {
-                let codes = padded.chunks_exact(4).map(|b| u32::from_be_bytes([b[0], b[1], b[2], b[3]]));
+                let codes = padded.as_chunks::<4>().0.iter().map(|b| u32::from_be_bytes(*b));
                 codes.map(char::from_u32).collect()
             }
             Charset::Ucs2 => units(u16::from_be_bytes).map(|unit| char::from_u32(u32::from(unit))).collect(),

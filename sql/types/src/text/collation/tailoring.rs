@@ -15,7 +15,7 @@
 
 use std::sync::OnceLock;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::uca::{COMMON_CODES, WeightTable, next_char};
 use crate::text::archive::ArchiveReader;
@@ -52,7 +52,7 @@ struct Overrides {
     /// Sorted by code point.
     chars: Vec<(u32, Weights)>,
     /// Sorted by character sequence.
-    contractions: Vec<(SmallVec<[u32; 4]>, Weights)>,
+    contractions: Vec<(SmallVec<u32, 4>, Weights)>,
 }
 
 /// Maps the weights `first..=last` to a range starting at `to`. Each is preceded by `prefix` unless that is
@@ -68,7 +68,7 @@ struct ReorderedRange {
 /// The concatenated weights of all levels, and the end offset of each level.
 #[derive(Debug)]
 pub struct Weights {
-    values: SmallVec<[u16; 4]>,
+    values: SmallVec<u16, 4>,
     ends: [u8; LEVELS],
 }
 
@@ -111,8 +111,8 @@ fn read_overrides(reader: &mut ArchiveReader) -> Overrides {
         // unaccented lowercase letter.
         let is_plain = head & 1 == 1;
         let plain = |weight| match prefix {
-            0 => Weights { values: smallvec![weight, 0x20, 2], ends: [1, 2, 3] },
-            _ => Weights { values: smallvec![prefix, weight], ends: [2, 2, 2] },
+            0 => Weights { values: SmallVec::from([weight, 0x20, 2]), ends: [1, 2, 3] },
+            _ => Weights { values: SmallVec::from([prefix, weight]), ends: [2, 2, 2] },
         };
         chars.push((code, if is_plain { plain(reader.u16()) } else { read_weights(reader) }));
     }
@@ -141,7 +141,7 @@ impl Tailoring {
             let mut common =
                 CommonWeights { weights: [0; COMMON_CODES], is_simple: !(0..128).any(starts_contraction) };
             for code in (0..COMMON_CODES as u32).filter(|code| !starts_contraction(*code)) {
-                let mut weights = SmallVec::<[u16; 4]>::new();
+                let mut weights = SmallVec::<u16, 4>::new();
                 self.char_weights(code, 0, &mut |w| weights.push(w));
                 match weights[..] {
                     [] => {}

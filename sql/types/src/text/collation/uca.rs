@@ -240,7 +240,7 @@ fn hangul900(table: &LoadedTable, code: u32, level: usize, push: &mut dyn FnMut(
 
 /// Emits a character's encoded bytes, two per weight.
 fn encoded(charset: Charset, code: u32, push: &mut dyn FnMut(u16)) {
-    let mut bytes = smallvec::SmallVec::<[u8; 4]>::new();
+    let mut bytes = smallvec::SmallVec::<u8, 4>::new();
     charset.encode_char(char::from_u32(code).unwrap_or('?'), &mut bytes);
     for pair in bytes.chunks(2) {
         push(u16::from(pair[0]) << 8 | pair.get(1).map_or(0, |b| u16::from(*b)));
@@ -312,7 +312,7 @@ impl WeightTable {
     fn tailoring(self, level: usize) -> Option<&'static Tailoring> {
         match self {
             WeightTable::PrimaryOf(tailoring) | WeightTable::Tailored(tailoring) => Some(tailoring),
-            WeightTable::Latin2Czech(tailoring) => Some(tailoring).filter(|_| level < 3),
+            WeightTable::Latin2Czech(tailoring) => (level < 3).then_some(tailoring),
             WeightTable::KanaSensitive(tailoring) => Some(tailoring).filter(|t| level < t.levels),
             _ => None,
         }
@@ -498,7 +498,7 @@ impl WeightTable {
                 let start = out.len();
                 out.resize(start + 2 * text.len(), 0);
                 let mut has_ignored = false;
-                for (slot, byte) in out[start..].chunks_exact_mut(2).zip(text) {
+                for (slot, byte) in out[start..].as_chunks_mut::<2>().0.iter_mut().zip(text) {
                     let weight = common[usize::from(*byte & 0x7f)];
                     has_ignored |= weight == 0;
                     slot.copy_from_slice(&weight.to_be_bytes());
@@ -523,7 +523,7 @@ struct WeightIter<'a> {
     tailoring: Option<&'static Tailoring>,
     level: usize,
     text: &'a [u8],
-    pending: smallvec::SmallVec<[u16; 8]>,
+    pending: smallvec::SmallVec<u16, 8>,
     pos: usize,
 }
 
@@ -572,7 +572,7 @@ impl Iterator for WeightIter<'_> {
             if let Some(tailoring) = self.tailoring
                 && let Some((weights, len)) = tailoring.contraction(self.text)
             {
-                self.pending.extend_from_slice(weights.level(self.level));
+                self.pending.extend_from_slice_copy(weights.level(self.level));
                 self.text = &self.text[len..];
                 continue;
             }
@@ -595,7 +595,7 @@ pub fn char_weights_equal(table: WeightTable, a: char, b: char) -> bool {
     }
     (0..table.levels()).all(|level| {
         let weights = |c: char| {
-            let mut collected = smallvec::SmallVec::<[u16; 8]>::new();
+            let mut collected = smallvec::SmallVec::<u16, 8>::new();
             table.char_weights(c as u32, level, &mut |w| collected.push(w));
             collected
         };

@@ -118,7 +118,7 @@ impl Globe {
 mod tests {
     use geo::{Destination, Geodesic, Point};
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -176,7 +176,7 @@ pub fn merge(ranges: &mut Vec<Range<u128>>) {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

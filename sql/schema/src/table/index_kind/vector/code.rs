@@ -61,7 +61,7 @@ impl<'a> Code<'a> {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rutile_expr::vector::kernel::squared_distance;
 
     use super::*;
