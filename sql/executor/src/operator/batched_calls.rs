@@ -14,7 +14,7 @@ use rutile_error::{Error, Result};
 use rutile_expr::batch::project;
 use rutile_expr::{Expr, Volatility};
 use rutile_planner::plan::SchemaRef;
-use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
+use rutile_planner::plan::physical::{INDEX_JOIN_OUTER_ROWS_MAX, PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::schema::{OutputColumn, Schema};
 use rutile_types::array::from_arrays;
 use rutile_types::batch_size::string_bytes;
@@ -52,7 +52,7 @@ impl BatchedCall {
         (joins_arguments && arguments.iter().all(can_run_early)).then(|| BatchedCall {
             arguments: arguments.to_vec(),
             argument_schema: join.outer.schema.arrow(),
-            lookups: Box::new(Lookups::new(join, join_plan, &ctx.without_demand())),
+            lookups: Box::new(Lookups::new(join, join_plan, ctx.without_demand())),
             plan: Arc::clone(plan),
         })
     }
@@ -112,7 +112,8 @@ pub(super) fn precompute(
     let schema = Schema::new(input.schema.columns.iter().cloned().chain(columns).collect());
     let reads_ahead = !input.locks_rows() && !exprs.iter().any(Expr::depends_on_row_order);
     let first_rows = ctx.rows_wanted.unwrap_or(FIRST_OUTER_ROWS).clamp(1, FIRST_OUTER_ROWS);
-    let chunks = index_join::chunks(rows, input.schema.arrow(), first_rows, reads_ahead, None);
+    let sizes = first_rows..=INDEX_JOIN_OUTER_ROWS_MAX;
+    let chunks = index_join::chunks(rows, input.schema.arrow(), sizes, reads_ahead, None);
     let arrow_schema = schema.arrow();
     let ctx = ctx.clone();
     let extended = chunks.map_ok(move |chunk| {

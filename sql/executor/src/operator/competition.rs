@@ -25,7 +25,6 @@ use rutile_types::array::from_arrays;
 use rutile_types::batch_size::{BATCH_BYTES_MAX, BATCH_ROWS_MAX, string_bytes};
 use tokio::sync::{Notify, watch};
 
-use super::join::index_join::reads_single_rows;
 use super::{ExecContext, RowStream};
 use crate::operator;
 
@@ -145,8 +144,7 @@ pub(crate) fn open(
     ctx: &ExecContext,
 ) -> Result<RowStream> {
     // The warnings of a deferred subquery go to whatever reads its value first.
-    let competes = || ctx.may_switch && !ctx.eval.state.has_deferred() && !reads_single_rows(plan);
-    let Some(rivals) = rivals.filter(|_| competes()) else {
+    let Some(rivals) = rivals.filter(|_| ctx.may_switch && !ctx.eval.state.has_deferred()) else {
         return operator::open(plan, ctx);
     };
     let chosen = Competitor::open(plan, ctx)?;

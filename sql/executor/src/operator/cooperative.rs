@@ -3,12 +3,12 @@
 
 use std::cell::Cell;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use parking_lot::Mutex;
 use rutile_base::cpu;
 
 use super::{ExecContext, RowStream};
@@ -27,29 +27,24 @@ thread_local! {
 /// Tracks a statement's current time slice.
 #[derive(Debug, Default)]
 pub struct TimeSlice {
-    /// The time of the first check. A statement without operators never reads the clock.
-    origin: OnceLock<Instant>,
-    /// Start of the slice in microseconds since `origin`, plus one; 0 if no slice has begun.
-    slice_start: AtomicU64,
+    /// The end of the slice, once one has begun. A statement without operators never reads the clock.
+    end: Mutex<Option<Instant>>,
 }
 
 impl TimeSlice {
     /// Returns whether the slice is used up. The next call then starts a new one.
     fn is_expired(&self) -> bool {
-        let now = self.origin.get_or_init(Instant::now).elapsed().as_micros() as u64 + 1;
-        let slice_start = self.slice_start.load(Ordering::Relaxed);
-        let expired = slice_start != 0
-            && now - slice_start.min(now) > TIME_SLICE.as_micros() as u64
+        let now = Instant::now();
+        let mut end = self.end.lock();
+        let is_expired = now > *end.get_or_insert_with(|| now + TIME_SLICE)
             // A statement that has just waited, for example for its turn, has not used up its slice.
             && cpu::poll_time().is_none_or(|time| time > TIME_SLICE)
-            && LAST_YIELD.get().is_none_or(|at| at.elapsed() > TIME_SLICE);
-        if expired {
-            LAST_YIELD.set(Some(Instant::now()));
+            && LAST_YIELD.get().is_none_or(|at| now > at + TIME_SLICE);
+        if is_expired {
+            LAST_YIELD.set(Some(now));
+            *end = None;
         }
-        if expired || slice_start == 0 {
-            self.slice_start.store(if expired { 0 } else { now }, Ordering::Relaxed);
-        }
-        expired
+        is_expired
     }
 }
 

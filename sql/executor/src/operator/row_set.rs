@@ -10,10 +10,10 @@ use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use arrow::row::{RowConverter, SortField};
-use datafusion_common::utils::normalize_float_zero;
+use datafusion_common::float_semantics::normalize_floats;
 use datafusion_expr::EmitTo;
 use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_values};
-use datafusion_physical_plan::aggregates::order::GroupOrdering;
+use datafusion_physical_plan::aggregates::order::GroupClustering;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_error::Result;
@@ -72,7 +72,7 @@ impl RowSet {
         }
         let mut table = match self.table.take() {
             Some(table) => table,
-            None => new_group_values(schema_of(&keys), &GroupOrdering::None).map_err(from_datafusion)?,
+            None => new_group_values(schema_of(&keys), &GroupClustering::None).map_err(from_datafusion)?,
         };
         let mut is_new = insert_in_table(table.as_mut(), &keys)?;
         if let Some(spilled) = &mut self.spilled {
@@ -143,7 +143,7 @@ fn in_steps(keys: RecordBatch) -> RowStream {
 
 /// Performs one step of [`insert_spilling`].
 fn insert_encoded(set: &mut KeySet, keys: &[ArrayRef], is_new: &mut [bool]) -> Result<()> {
-    let keys: Vec<ArrayRef> = keys.iter().map(normalize_float_zero).collect();
+    let keys: Vec<ArrayRef> = keys.iter().map(normalize_floats).collect();
     let fields = keys.iter().map(|key| SortField::new(key.data_type().clone())).collect();
     let rows = RowConverter::new(fields)?.convert_columns(&keys)?;
     for (row, is_new) in rows.iter().zip(is_new).filter(|(_, is_new)| **is_new) {

@@ -4,6 +4,7 @@
 //! the cached server registry, so it sees its own server even without a quorum. A server that does not answer
 //! causes one warning, and is not asked again by that statement.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use rutile_auth::Privileges;
@@ -15,6 +16,7 @@ use rutile_error::Error;
 use rutile_monitor::activity::{Activity, Actor};
 use rutile_monitor::events::{PreparedUse, StatementEvent, TransactionEvent};
 use rutile_monitor::lock_waits::PastWait;
+use rutile_monitor::origins::Origin;
 use rutile_monitor::slow_log::SlowLogEntry;
 use rutile_monitor::statements::SummaryReport;
 
@@ -120,6 +122,18 @@ impl PeerRequest for ListTransactionEvents {
     const METHOD: &'static str = "list_transaction_events";
     /// The connection, the start timestamp of an active transaction that has one, and the event.
     type Response = Vec<(u64, (Option<u64>, TransactionEvent))>;
+}
+
+/// Lists the accounts and statements of those committed transactions that the server remembers.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListOrigins {
+    /// The start timestamps of the transactions.
+    pub transactions: HashSet<u64>,
+}
+
+impl PeerRequest for ListOrigins {
+    const METHOD: &'static str = "list_origins";
+    type Response = Vec<Origin>;
 }
 
 /// Lists the prepared statements of each connection.

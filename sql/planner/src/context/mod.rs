@@ -159,6 +159,11 @@ pub trait Environment: Send + Sync {
     fn load_status(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
+    /// Waits until the statement may have a lasting effect other than through its commit. It fails if the
+    /// session's proxy may have sent the statement to another server.
+    fn permit_effects(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
     /// Returns all status counters, sorted by name and formatted as in SHOW STATUS.
     fn status(&self, scope: VariableScope) -> Vec<(String, String)>;
     /// Returns the text and plan of the last statement run with `optimizer_trace` enabled.

@@ -925,7 +925,7 @@ fn join_in_written_order(
     graph: &JoinGraph,
     nodes: &mut [Option<JoinNode>],
 ) -> LogicalPlan {
-    let mut joined: Mask = mask & mask.wrapping_neg();
+    let mut joined: Mask = mask.isolate_lowest_one();
     let mut plan = first.plan;
     for index in node_indexes(mask & !joined) {
         let Some(node) = nodes[index].take() else { continue };

@@ -89,6 +89,9 @@ impl Candidates {
         chosen: &PhysicalPlan,
         plan_under: &mut dyn FnMut(&Assumption) -> Result<PhysicalPlan, E>,
     ) -> Result<Option<Rivals>, E> {
+        if chosen.reads_single_rows() {
+            return Ok(None);
+        }
         let expected = examined_rows(chosen, 1.0);
         // Without statistics, the estimate is no reason to let the chosen plan begin with a long scan.
         let begins_last = !self.has_statistics && expected > SCANNED_ROWS_MAX;

@@ -71,7 +71,7 @@ pub struct Plan {
 }
 
 /// The type that the context of a parameter (`?`) suggests.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub struct DerivedParam {
     pub ty: FieldType,
     /// Whether the value is stored as `ty` without taking part in an expression.

@@ -10,6 +10,7 @@ use rutile_expr::Expr;
 use rutile_operators::store_plan::aggregate::AggregatePhase;
 use rutile_schema::model::partition::router::Router;
 use rutile_schema::model::{IndexInfo, TableInfo};
+use smallvec::SmallVec;
 
 use super::AsOf;
 use super::logical::{
@@ -321,6 +322,27 @@ pub struct IndexJoin {
     pub fallback: Option<Arc<HashFallback>>,
 }
 
+impl IndexJoin {
+    /// Returns the key by which the inner side is read, if that has only one table.
+    pub fn inner_key(&self) -> Option<&Arc<IndexInfo>> {
+        let mut plan = &*self.inner;
+        loop {
+            match &plan.node {
+                PhysicalNode::TableReader(reader) => return reader.access.table.primary(),
+                PhysicalNode::IndexReader(reader) => return Some(&reader.index),
+                PhysicalNode::IndexLookup(reader) => return Some(&reader.index),
+                PhysicalNode::IndexJoin(_) | PhysicalNode::Union { .. } => return None,
+                _ => plan = plan.inputs().first().copied()?,
+            }
+        }
+    }
+
+    /// Returns whether each lookup gives all columns of a unique key.
+    pub fn looks_up_unique_key(&self) -> bool {
+        self.inner_key().is_some_and(|key| key.unique && key.columns.len() == self.keys.len())
+    }
+}
+
 /// The hash join that replaces an index join or an Apply once its lookups have cost as much as reading the
 /// whole inner side. The outer rows probe, so they keep their order. Costs are in scanned rows.
 #[derive(Debug, Clone)]
@@ -515,6 +537,18 @@ impl PhysicalPlan {
         joins || self.inputs().into_iter().any(PhysicalPlan::may_repeat_rows)
     }
 
+    /// Returns whether unique keys limit the plan to one row of each table. Such a plan relies on no estimate.
+    pub fn reads_single_rows(&self) -> bool {
+        match &self.node {
+            PhysicalNode::PointGet(_) => true,
+            PhysicalNode::Project { input, .. } | PhysicalNode::Filter { input, .. } => {
+                input.reads_single_rows()
+            }
+            PhysicalNode::IndexJoin(join) => join.outer.reads_single_rows() && join.looks_up_unique_key(),
+            _ => false,
+        }
+    }
+
     /// Returns whether the plan has a full table scan without a LIMIT.
     pub fn has_full_scan(&self) -> bool {
         match &self.node {
@@ -560,7 +594,7 @@ impl PhysicalPlan {
     }
 
     /// The node's inputs, left to right.
-    pub fn inputs(&self) -> Vec<&PhysicalPlan> {
+    pub fn inputs(&self) -> SmallVec<&PhysicalPlan, 2> {
         match &self.node {
             PhysicalNode::PointGet(_)
             | PhysicalNode::BatchPointGet(_)
@@ -570,23 +604,23 @@ impl PhysicalPlan {
             | PhysicalNode::VectorSearch(_)
             | PhysicalNode::MemTable(_)
             | PhysicalNode::CteRead(_)
-            | PhysicalNode::Values { .. } => Vec::new(),
+            | PhysicalNode::Values { .. } => SmallVec::new(),
             PhysicalNode::Filter { input, .. }
             | PhysicalNode::Project { input, .. }
             | PhysicalNode::Sort { input, .. }
-            | PhysicalNode::Limit { input, .. } => vec![input],
-            PhysicalNode::Aggregate(aggregate) => vec![&aggregate.input],
-            PhysicalNode::HashJoin(join) => vec![&join.left, &join.right],
-            PhysicalNode::LoopJoin(join) => vec![&join.left, &join.right],
-            PhysicalNode::IndexJoin(join) => vec![&join.outer, &join.inner],
-            PhysicalNode::Gather(gather) => vec![&gather.input],
-            PhysicalNode::JsonTable(table) => vec![&table.input],
+            | PhysicalNode::Limit { input, .. } => SmallVec::from([&**input]),
+            PhysicalNode::Aggregate(aggregate) => SmallVec::from([&*aggregate.input]),
+            PhysicalNode::HashJoin(join) => SmallVec::from([&*join.left, &*join.right]),
+            PhysicalNode::LoopJoin(join) => SmallVec::from([&*join.left, &*join.right]),
+            PhysicalNode::IndexJoin(join) => SmallVec::from([&*join.outer, &*join.inner]),
+            PhysicalNode::Gather(gather) => SmallVec::from([&*gather.input]),
+            PhysicalNode::JsonTable(table) => SmallVec::from([&*table.input]),
             PhysicalNode::Recursion(recursion) => {
                 std::iter::once(&recursion.seed).chain(&recursion.steps).collect()
             }
-            PhysicalNode::Window(window) => vec![&window.input],
+            PhysicalNode::Window(window) => SmallVec::from([&*window.input]),
             PhysicalNode::Union { inputs } => inputs.iter().collect(),
-            PhysicalNode::Apply(apply) => vec![&apply.outer, &apply.inner],
+            PhysicalNode::Apply(apply) => SmallVec::from([&*apply.outer, &*apply.inner]),
         }
     }
 }

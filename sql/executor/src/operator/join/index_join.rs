@@ -1,6 +1,7 @@
 //! Index nested-loop join: looks up the keys of a batch of outer rows together, then matches the fetched rows
 //! with that batch. The output has the order of the outer rows.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
@@ -10,7 +11,7 @@ use rutile_expr::{Expr, registry};
 use rutile_planner::plan::logical::{JoinKind, LockWaitPolicy};
 use rutile_planner::plan::physical::{INDEX_JOIN_OUTER_ROWS_MAX, IndexJoin, PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::range::RangeExpr;
-use rutile_schema::model::{HandleKind, IndexInfo};
+use rutile_schema::model::HandleKind;
 use rutile_types::Datum;
 use rutile_types::array::datum_at;
 use rutile_types::batch_size::{BATCH_BYTES_MAX, string_bytes};
@@ -30,6 +31,8 @@ const OUTER_ROWS_MARGIN: f64 = 1.25;
 /// Maximum number of outer rows that a join that discards rows reads at first for each result row that is
 /// wanted.
 const OUTER_ROWS_PER_WANTED_MAX: f64 = 4.0;
+/// Estimated number of inner rows that a lookup batch should find at most, if the query may stop early.
+const READ_AHEAD_ROWS_MAX: f64 = 65_536.0;
 
 pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     if matches!(node.kind, JoinKind::Right | JoinKind::NullAwareAnti) {
@@ -63,19 +66,32 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
         None => FIRST_OUTER_ROWS,
     };
     ctx.combines_ranges = false;
-    let lookups = Box::new(Lookups::new(node, plan, &ctx));
-    if suits_parallel_jobs(node, &ctx) {
-        let schema = node.outer.schema.arrow();
+    let lookups = Box::new(Lookups::new(node, plan, ctx));
+    let schema = node.outer.schema.arrow();
+    if suits_parallel_jobs(node, &lookups.ctx) {
+        let ctx = lookups.ctx.clone();
         let outer = lookups.watch(outer);
         return Ok(parallel::flat_map(outer, INDEX_JOIN_OUTER_ROWS_MAX, &ctx, move |rows, ctx| {
             let mut lookups = lookups.clone();
             lookups.ctx = ctx.clone();
-            let chunks = chunks(rows, Arc::clone(&schema), INDEX_JOIN_OUTER_ROWS_MAX, true, None);
+            let sizes = INDEX_JOIN_OUTER_ROWS_MAX..=INDEX_JOIN_OUTER_ROWS_MAX;
+            let chunks = chunks(rows, Arc::clone(&schema), sizes, true, None);
             Ok(chunks.map(move |chunk| lookups.join(chunk?)).try_flatten().boxed())
         }));
     }
-    let first_rows = first_rows.clamp(1, FIRST_OUTER_ROWS);
-    Ok(lookups.join_all(chunks(outer, node.outer.schema.arrow(), first_rows, reads_ahead, outer_ctx.demand)))
+    let rows_max = outer_rows_max(node.inner.rows, lookups.ctx.rows_wanted.is_some());
+    let sizes = first_rows.clamp(1, FIRST_OUTER_ROWS.min(rows_max))..=rows_max;
+    Ok(lookups.join_all(chunks(outer, schema, sizes, reads_ahead, outer_ctx.demand)))
+}
+
+/// Returns the number of outer rows to which the lookup batches grow, if each is estimated to find `fan_out`
+/// rows. A batch reads all of its inner rows before it returns one, which is wasted if the query stops early.
+fn outer_rows_max(fan_out: f64, may_stop_early: bool) -> usize {
+    if may_stop_early {
+        ((READ_AHEAD_ROWS_MAX / fan_out) as usize).clamp(FIRST_LOCKING_OUTER_ROWS, INDEX_JOIN_OUTER_ROWS_MAX)
+    } else {
+        INDEX_JOIN_OUTER_ROWS_MAX
+    }
 }
 
 /// Returns the number of outer rows that will probably yield `wanted` rows, if `ratio` outer rows are
@@ -162,35 +178,9 @@ fn has_partitions(inner: &PhysicalPlan) -> bool {
     }
 }
 
-/// Returns the key by which the inner side is read, if it has only one table.
-fn inner_key(inner: &PhysicalPlan) -> Option<&Arc<IndexInfo>> {
-    let index = match &inner.node {
-        PhysicalNode::TableReader(reader) => reader.access.table.primary()?,
-        PhysicalNode::IndexReader(reader) => &reader.index,
-        PhysicalNode::IndexLookup(reader) => &reader.index,
-        PhysicalNode::IndexJoin(_) | PhysicalNode::Union { .. } => return None,
-        _ => return inner_key(inner.inputs().into_iter().next()?),
-    };
-    Some(index)
-}
-
 /// Returns whether each outer row has at most one inner row.
 fn has_unique_inner(node: &IndexJoin) -> bool {
-    group_columns(&node.inner) == Some(node.keys.len()) || looks_up_unique_key(node)
-}
-
-fn looks_up_unique_key(node: &IndexJoin) -> bool {
-    inner_key(&node.inner).is_some_and(|key| key.unique && key.columns.len() == node.keys.len())
-}
-
-/// Returns whether unique keys limit a plan to one row of each table. Such a plan relies on no estimate.
-pub(crate) fn reads_single_rows(plan: &PhysicalPlan) -> bool {
-    match &plan.node {
-        PhysicalNode::PointGet(_) => true,
-        PhysicalNode::Project { input, .. } | PhysicalNode::Filter { input, .. } => reads_single_rows(input),
-        PhysicalNode::IndexJoin(join) => reads_single_rows(&join.outer) && looks_up_unique_key(join),
-        _ => false,
-    }
+    group_columns(&node.inner) == Some(node.keys.len()) || node.looks_up_unique_key()
 }
 
 /// Returns the number of grouping columns if the inner side aggregates. They include the lookup keys.
@@ -206,18 +196,19 @@ fn group_columns(inner: &PhysicalPlan) -> Option<usize> {
 fn joins_every_inner_row(node: &IndexJoin) -> bool {
     node.filter.is_empty()
         && node.on.iter().map(|(outer, _)| outer).eq(&node.keys)
-        && inner_key(&node.inner).is_some_and(|key| key.columns.iter().all(|part| part.prefix.is_none()))
+        && node.inner_key().is_some_and(|key| key.columns.iter().all(|part| part.prefix.is_none()))
 }
 
-/// Regroups the outer rows into lookup batches. The batches start small and grow, because the query may need
+/// Regroups the outer rows into lookup batches. The batches grow through `sizes`, because the query may need
 /// only a few rows. Unless `reads_ahead` is set, a batch ends with the outer batch that it starts in.
 pub(crate) fn chunks(
     outer: RowStream,
     schema: arrow::datatypes::SchemaRef,
-    first_rows: usize,
+    sizes: RangeInclusive<usize>,
     reads_ahead: bool,
     demand: Option<Demand>,
 ) -> RowStream {
+    let (first_rows, rows_max) = sizes.into_inner();
     let state = (outer.fuse(), Vec::<RecordBatch>::new(), first_rows, 0);
     futures::stream::try_unfold(state, move |(mut outer, mut buffered, size_max, returned)| {
         let schema = Arc::clone(&schema);
@@ -244,7 +235,7 @@ pub(crate) fn chunks(
                 buffered.push(batch.slice(len, rows - len));
                 batch = batch.slice(0, len);
             }
-            let size_max = (size_max * 4).min(INDEX_JOIN_OUTER_ROWS_MAX);
+            let size_max = (size_max * 4).min(rows_max);
             Ok(Some((batch, (outer, buffered, size_max, returned + len))))
         }
     })
@@ -268,7 +259,7 @@ pub(crate) struct Lookups {
 
 impl Lookups {
     /// Creates the state of one execution of `node`, which is the operator of `plan`.
-    pub(crate) fn new(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Lookups {
+    pub(crate) fn new(node: &IndexJoin, plan: &PhysicalPlan, ctx: ExecContext) -> Lookups {
         let spec = JoinSpec {
             kind: node.kind,
             left: &node.outer,
@@ -279,16 +270,15 @@ impl Lookups {
             probes_with_left: true,
         };
         let tests_existence = !matches!(node.kind, JoinKind::Inner | JoinKind::Left);
-        let fallback = node.fallback.as_ref().filter(|_| !reads_single_rows(&node.outer));
         Lookups {
-            adaptive: AdaptiveJoin::new(fallback, plan, &node.outer, ctx),
+            adaptive: AdaptiveJoin::new(node.fallback.as_ref(), plan, &node.outer, &ctx),
             kind: node.kind,
             keys: node.keys.clone(),
             inner: (*node.inner).clone(),
             is_partitioned: has_partitions(&node.inner),
             first_row_decides: tests_existence && joins_every_inner_row(node),
-            matcher: Matcher::new(&spec, plan.schema.arrow(), ctx),
-            ctx: ctx.clone(),
+            matcher: Matcher::new(&spec, plan.schema.arrow(), &ctx),
+            ctx,
         }
     }
 
@@ -444,5 +434,13 @@ mod tests {
         assert_eq!(outer_rows_for(20, 2.0), 50);
         assert_eq!(outer_rows_for(20, f64::INFINITY), 80);
         assert_eq!(outer_rows_for(1, 2.0), 1);
+    }
+
+    #[test]
+    fn batches_under_a_limit_shrink_with_the_fan_out() {
+        assert_eq!(outer_rows_max(256.0, false), INDEX_JOIN_OUTER_ROWS_MAX);
+        assert_eq!(outer_rows_max(1.0, true), INDEX_JOIN_OUTER_ROWS_MAX);
+        assert_eq!(outer_rows_max(256.0, true), 256);
+        assert_eq!(outer_rows_max(1e9, true), FIRST_LOCKING_OUTER_ROWS);
     }
 }

@@ -164,7 +164,8 @@ fn index_join<'p>(
     let keys = resolve_all(&lookup.keys, &outer.schema)?;
     let schema = output_schema(kind, &outer.schema, &inner.schema);
     let mut fallback = None;
-    if may_hash_instead(kind, inner_side, &join.filter) {
+    // A single lookup cannot cost more than reading the whole inner side.
+    if !outer.reads_single_rows() && may_hash_instead(kind, inner_side, &join.filter) {
         let mut joined = schema.columns.clone();
         joined.extend(join.schema.columns.last().filter(|_| kind == JoinKind::Mark).cloned());
         fallback = Some(Arc::new(HashFallback {
