@@ -3,7 +3,7 @@
 #   docker run -e RUTILE_ROOT_PASSWORD=… -p 4000:4000 rutile
 # By default, only the MySQL port is reachable from outside the container. For the console and the key-value ports, run
 # `playground --data-dir /var/lib/rutile/data --host 0.0.0.0` with --certs or --insecure.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update \
  && apt-get install -y --no-install-recommends build-essential clang libclang-dev pkg-config python3 \
  && rm -rf /var/lib/apt/lists/*

@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
 export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench setup-instructions libraries build build-pgo run lint audit doc fmt check test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules valgrind bench bench-tpch soak dist
+.PHONY: setup setup-bench setup-instructions libraries build build-pgo run lint audit doc fmt check test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules fuzz-migration valgrind bench bench-tpch soak dist
 
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
@@ -89,6 +89,11 @@ fuzz-plans: setup build ## Search for plans that cost far more than MySQL's. Opt
 fuzz-schedules: setup build ## Compare concurrent schedules on three nodes with MySQL. Options: SCHEDULES, SCHEDULE_MIX, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile scripts/mysql.sh with $(CARGO_TARGET_DIR)/release/rutile-schedules fuzz
 
+fuzz-migration: setup build ## Migrate random databases from MySQL and back. Options: FUZZ_SECONDS, FUZZ_SEED, FUZZ_ROUNDS, MYSQL_PORT.
+	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile $(RUTILE_VENV)/bin/python -B tests/clients/python/migration_generator.py \
+		$(addprefix --seconds=,$(FUZZ_SECONDS)) $(addprefix --seed=,$(FUZZ_SEED)) $(addprefix --rounds=,$(FUZZ_ROUNDS)) \
+		$(addprefix --mysql-port=,$(MYSQL_PORT)) $(if $(FUZZ_VERBOSE),--verbose)
+
 valgrind: setup ## Run the tests of the modules with unsafe code under valgrind.
 	scripts/valgrind.sh
 
@@ -123,7 +128,7 @@ $(PREVIOUS_BIN):
 # Each part of the soak fits into a job of six hours, including a cold build. .github/workflows/scheduled.yml lists
 # the parts too. Each command has one filter, so that scripts/test.sh fails if the filter matches no test.
 SOAK_LARGE_PARTS := soak-large-transaction soak-large-rows soak-large-tables soak-large-queue
-SOAK_PARTS := soak-raft-simulation soak-txn-simulation soak-valgrind soak-stores soak-nemesis soak-faults \
+SOAK_PARTS := soak-raft-simulation soak-txn-simulation soak-valgrind soak-stores soak-nemesis soak-faults soak-proxy \
 	soak-schema soak-schema-enumerations soak-security soak-upgrade soak-parsers soak-decoders soak-cases \
 	$(SOAK_LARGE_PARTS)
 .PHONY: $(SOAK_PARTS)
@@ -158,6 +163,10 @@ soak-nemesis:
 
 soak-faults:
 	$(FAULT_SETTINGS) $(SYSTEM_TEST) -- fault:: --skip fault::runs:: --skip previous_release --include-ignored --nocapture --test-threads 1
+
+soak-proxy:
+	$(FAULT_SETTINGS) PROXY_FAULT_PAIRS=1 $(SYSTEM_TEST) -- proxy:: --nocapture --test-threads 1
+	SLT_PROXY_FILTER=.slt $(RELEASE_TEST) -p rutile-slt --test slt -- cases_with_a_move --nocapture
 
 soak-schema:
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} $(SYSTEM_TEST) -- schema::soak:: --nocapture --test-threads 1

@@ -13,7 +13,7 @@ here=$(dirname "$0")
 # shellcheck source=bench/lib.sh
 source "$here/lib.sh"
 default=(sysbench sysbench-cluster tpcc hot-row everyday)
-all=("${default[@]}" features programs fulltext spatial ddl clone encryption raw tpch tpcds vector migrate binlog rows operating large round-trips cluster-cost region-size instructions)
+all=("${default[@]}" features programs fulltext spatial ddl clone encryption raw tpch tpcds vector migrate binlog rows operating large round-trips cluster-cost region-size proxy instructions)
 table=$(dirname "$target")/bench.md
 
 if [ "${1:-}" = --publish ]; then

@@ -9,20 +9,16 @@ venv="${RUTILE_VENV:-$HOME/.cache/rutile/venv}"
 sudo=""; [ "$(id -u)" = 0 ] || sudo=sudo
 
 packages=(build-essential clang libclang-dev pkg-config libzstd-dev mariadb-client)
-[ "${1:-}" = run ] || packages+=(python3-venv python3-dev libmariadb-dev valgrind)
-$needs_servers && packages+=(sysbench default-jdk-headless maven etcd-client iproute2 nftables haproxy
+[ "${1:-}" = run ] || packages+=(libmariadb-dev valgrind)
+$needs_servers && packages+=(sysbench etcd-client iproute2 nftables haproxy
   ruby-activerecord ruby-mysql2 mariadb-server chromium fonts-dejavu-core curl openssl prometheus)
 [ "${1:-}" = bench ] && packages+=(galera-4 rsync socat lsof etcd-server)
 missing=()
 for p in "${packages[@]}"; do
-  dpkg-query -W -f '${Status}' "$p" 2>/dev/null | grep -q 'ok installed' && continue
-  # Accept any JDK or Maven on the PATH.
-  case $p in
-    default-jdk-headless) command -v javac >/dev/null && continue ;;
-    maven) command -v mvn >/dev/null && continue ;;
-  esac
-  missing+=("$p")
+  dpkg-query -W -f '${Status}' "$p" 2>/dev/null | grep -q 'ok installed' || missing+=("$p")
 done
+# Accept any Maven on the PATH.
+! $needs_servers || command -v mvn >/dev/null || missing+=(maven)
 if [ ${#missing[@]} -gt 0 ]; then
   echo "installing: ${missing[*]}"
   $sudo apt-get update -qq
@@ -34,6 +30,21 @@ if ! command -v cargo >/dev/null; then
   echo "Rust is missing: install it with rustup (https://rustup.rs), then run this again." >&2
   exit 1
 fi
+
+# Fails unless the first version number that a command prints is at least the given one.
+require() { # name version command...
+  local name=$1 wanted=$2 found
+  shift 2
+  found=$("$@" 2>&1 | grep -oE '[0-9]+(\.[0-9]+)+|[0-9]+$' | head -n 1) || true
+  printf '%s\n' "$wanted" "$found" | sort --check=quiet --version-sort && return
+  echo "$name $wanted or newer is needed, but ${found:-none} is on the PATH. Install it, then run this again." >&2
+  exit 1
+}
+if [ "${1:-}" != run ]; then
+  require GCC 16 cc -dumpfullversion
+  require Python "$(cat "$(dirname "$0")/../.python-version")" python3 --version
+fi
+! $needs_servers || require Java 25 javac -version
 
 # Only the profile-guided build needs it, so the benchmarks can run if this fails.
 [ "${1:-}" != bench ] || "$(dirname "$0")/llvm-profdata.sh" >/dev/null || true
@@ -48,7 +59,7 @@ fi
 requirements="$(dirname "$0")/../tests/clients/python/requirements.txt"
 stamp="$venv/.requirements"
 if [ "${1:-}" != run ] && ! cmp -s "$requirements" "$stamp"; then
-  python3 -m venv "$venv"
+  python3 -m venv --clear "$venv"
   "$venv/bin/pip" install -q --disable-pip-version-check -r "$requirements"
   cp "$requirements" "$stamp"
 fi

@@ -12,7 +12,7 @@ jobs:
   audit:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
@@ -35,6 +35,7 @@ jobs:
           - soak-stores
           - soak-nemesis
           - soak-faults
+          - soak-proxy
           - soak-schema
           - soak-schema-enumerations
           - soak-security
@@ -48,7 +49,7 @@ jobs:
           - soak-large-queue
     container:
       # ci.yml explains the image and the options.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init --shm-size 2g --ulimit nofile=65536:65536
       # Tools of the runner that no job uses. The large workloads need their space.
       volumes:

@@ -50,7 +50,7 @@ class Playground:
 
         library = work / "preload.so"
         source = Path(__file__).with_name("preload.c")
-        subprocess.run(["cc", "-O2", "-Wall", "-shared", "-fPIC", "-o", library, source], check=True)
+        subprocess.run(["cc", "-std=gnu23", "-O2", "-Wall", "-shared", "-fPIC", "-o", library, source], check=True)
 
         self.control, server_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self.control.settimeout(TIMEOUT_SECONDS)

@@ -13,7 +13,7 @@ fn main() {
         std::env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR").expect("librocksdb-sys names its directory");
     cc::Build::new()
         .cpp(true)
-        .std("c++20")
+        .std("c++23")
         .define("NDEBUG", None)
         .flag(format!("-isystem{bundled}/rocksdb/include"))
         .file(SOURCE)

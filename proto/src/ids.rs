@@ -93,12 +93,30 @@ macro_rules! entity_id {
     };
 }
 
-entity_id!(/** Id of a region: one Raft group over a key range. */ RegionId);
-entity_id!(/** Id of a peer: one replica of a region. */ PeerId);
-entity_id!(/** Id of a store: a process that hosts peers. */ StoreId);
-entity_id!(/** Id of a liveness lease: a timestamp from the start of its process. */ LeaseId);
-entity_id!(/** Id of one execution of a lock request. A lock that is lost and taken again has another. */ GrantId);
-id!(/** Id of a cluster. Requests that carry a different id are rejected. */ ClusterId);
+entity_id!(
+    /** Id of a region: one Raft group over a key range. */
+    RegionId
+);
+entity_id!(
+    /** Id of a peer: one replica of a region. */
+    PeerId
+);
+entity_id!(
+    /** Id of a store: a process that hosts peers. */
+    StoreId
+);
+entity_id!(
+    /** Id of a liveness lease: a timestamp from the start of its process. */
+    LeaseId
+);
+entity_id!(
+    /** Id of one execution of a lock request. A lock that is lost and taken again has another. */
+    GrantId
+);
+id!(
+    /** Id of a cluster. Requests that carry a different id are rejected. */
+    ClusterId
+);
 
 /// Adds to protobuf messages a typed getter named after each raw id field.
 macro_rules! id_getters {

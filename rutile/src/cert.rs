@@ -33,6 +33,11 @@ pub fn run(command: &CertCommand) -> Result<()> {
     let result = match command {
         CertCommand::Ca { dir, days } => create_authority(dir, *days),
         CertCommand::Node { issue: args, hosts } => issue(args, CertRole::Node, hosts),
+        CertCommand::Proxy { issue: args, hosts } => issue(
+            args,
+            CertRole::Proxy,
+            &[hosts, &["localhost", "127.0.0.1", "::1"].map(String::from)[..]].concat(),
+        ),
         CertCommand::Admin(args) => issue(args, CertRole::Admin, &[]),
         CertCommand::Client(args) => issue(args, CertRole::Client, &[]),
     };
@@ -93,8 +98,11 @@ fn issue(IssueArgs { dir, ca, days }: &IssueArgs, role: CertRole, hosts: &[Strin
     let mut params = params(&dir.file_name().unwrap_or("rutile".as_ref()).to_string_lossy(), hosts, *days)?;
     params.distinguished_name.push(DnType::OrganizationalUnitName, role.organizational_unit());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages =
-        if role == CertRole::Node { vec![ServerAuth, ClientAuth] } else { vec![ClientAuth] };
+    params.extended_key_usages = if matches!(role, CertRole::Node | CertRole::Proxy) {
+        vec![ServerAuth, ClientAuth]
+    } else {
+        vec![ClientAuth]
+    };
     params.use_authority_key_identifier_extension = true;
     let key = KeyPair::generate()?;
     let certificate = params.signed_by(&key, &Issuer::new(authority(&signer, 0)?, signer))?;

@@ -61,8 +61,8 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
                     say!("-        backups: no continuous or scheduled backup is running")
                 }
                 "replicas" if assessment.is_on_tikv() => say!("-        replicas: not checked on TiKV"),
-                // Most clusters have no binary log, and hot spots and jobs are only shown.
-                "binlog" | "load" | "jobs" => {}
+                // Most clusters have no binary log, and hot spots, replication and jobs are only shown.
+                "binlog" | "load" | "replication" | "jobs" => {}
                 _ => say!("ok       {topic}"),
             }
         }

@@ -23,6 +23,7 @@ pub mod permissions;
 pub mod playground;
 pub mod ports;
 pub mod processes;
+pub mod proxy;
 pub mod recover;
 pub mod release;
 pub mod runtime;
@@ -47,6 +48,7 @@ pub fn run(cli: Cli, runtime: &tokio::runtime::Runtime) -> Result<()> {
             Some(Command::Pd(args)) => processes::pd(&args).await,
             Some(Command::Kv(args)) => processes::kv(&args).await,
             Some(Command::Sql(args)) => processes::sql(&args).await,
+            Some(Command::Proxy(args)) => proxy::run(&args).await,
             Some(Command::Ctl(args)) => ctl::run(&args).await,
             Some(Command::Import(args)) => match &args.follow {
                 Some(url) => rutile_migrate::follow(url, &args.to, args.jobs).await.map_err(Into::into),

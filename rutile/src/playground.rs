@@ -61,7 +61,11 @@ impl SqlServer {
     ) -> Result<SqlServer> {
         let console_url = rutile_net::url(&dial_address(status.console_address()?).to_string());
         let peer_address = dial_address(status.peer_address()?).to_string();
-        let peers = Peers::new(client.clone(), config.advertise_status_addr.clone().unwrap_or(peer_address));
+        let peer_address = config.advertise_status_addr.clone().unwrap_or(peer_address);
+        let peers = Peers::new(client.clone(), peer_address.clone());
+        if let Ok(bound) = port.local_addr() {
+            peers.advertise_sql_address(advertised_sql_address(bound, status.peer_address()?, &peer_address));
+        }
         let status = StatusPort::open(status.register()?, &peers);
         let sql = rutile_server::Server::start(config, client, peers, port)
             .await
@@ -85,6 +89,17 @@ impl SqlServer {
             tokio::time::timeout(std::time::Duration::from_secs(2), &mut self.console)
         );
         self.console.abort();
+    }
+}
+
+/// Returns the address at which proxies reach the MySQL port that is `bound`. It has the host of the `advertised`
+/// status port, unless the two ports listen on different interfaces.
+fn advertised_sql_address(bound: SocketAddr, status: SocketAddr, advertised: &str) -> String {
+    match advertised.rsplit_once(':') {
+        Some((host, _)) if bound.ip().is_unspecified() || bound.ip() == status.ip() => {
+            format!("{host}:{}", bound.port())
+        }
+        _ => dial_address(bound).to_string(),
     }
 }
 

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use rutile_net::{CertRole, tls};
 
-use crate::cli::{ClusterArgs, CommonArgs};
+use crate::cli::{ClusterArgs, CommonArgs, ProxyArgs};
 use crate::error::{Error, Result};
 use crate::ports;
 
 fn install(flag: &Option<PathBuf>, required: CertRole, command: &str) -> Result<()> {
     let Some(dir) = tls::certs_dir(flag) else { return Ok(()) };
     match tls::install(&dir).map_err(|error| Error::Config(error.to_string()))? {
-        role if role >= required => Ok(()),
+        role if role == required || (role > required && required != CertRole::Proxy) => Ok(()),
         role => Err(Error::Config(format!(
             "{} has the certificate of a {}; this needs one from `rutile cert {command}`",
             dir.display(),
@@ -28,9 +28,27 @@ fn install(flag: &Option<PathBuf>, required: CertRole, command: &str) -> Result<
 /// certificates nor `--insecure`.
 pub fn init_server_tls(args: &CommonArgs, addresses: &[&str]) -> Result<()> {
     if args.insecure {
+        tls::trust_network();
         return Ok(());
     }
     install(&args.certs, CertRole::Node, "node")?;
+    check_local_or_secure(addresses)
+}
+
+/// Installs the certificate of a proxy that will listen on or connect to `addresses`.
+///
+/// # Errors
+///
+/// Fails as [`init_server_tls`] does.
+pub fn init_proxy_tls(args: &ProxyArgs, addresses: &[&str]) -> Result<()> {
+    if args.insecure {
+        return Ok(());
+    }
+    install(&args.certs, CertRole::Proxy, "proxy")?;
+    check_local_or_secure(addresses)
+}
+
+fn check_local_or_secure(addresses: &[&str]) -> Result<()> {
     let is_external = |address: &&&str| {
         ports::resolve(address).is_ok_and(|address| !address.ip().to_canonical().is_loopback())
     };

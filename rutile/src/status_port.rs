@@ -1,6 +1,6 @@
 //! The listeners of the status port.
 //!
-//! Up to release 0.5 the default was [`FORMER_DEFAULT`], which browsers refuse. Load balancers still probe it
+//! Up to release 0.5 the default was `FORMER_DEFAULT`, which browsers refuse. Load balancers still probe it
 //! and firewalls admit it, so unless a port is configured, a cluster that was created before 0.6 listens
 //! there too, for good.
 //!

@@ -65,8 +65,11 @@ pub fn build_library(dir: &Path) -> PathBuf {
     let source = dir.join("devices.c");
     let library = dir.join("devices.so");
     std::fs::write(&source, SOURCE).unwrap();
-    let compiled =
-        Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").output();
+    let compiled = Command::new("cc")
+        .args(["-std=gnu23", "-shared", "-fPIC", "-o"])
+        .args([&library, &source])
+        .arg("-ldl")
+        .output();
     let output = compiled.expect("cc is installed, because it links Rust programs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     library

@@ -11,6 +11,7 @@ pub mod network;
 pub mod ports;
 pub mod privilege_matrix;
 pub mod process;
+pub mod proxy;
 pub mod session;
 pub mod tikv;
 pub mod tools;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 use crate::devices::{Devices, build_library};
@@ -198,14 +199,20 @@ impl ServerProcess {
         }
     }
 
-    /// Sends a signal if the process is running.
+    /// Sends a signal if the process is running. SIGSTOP has stopped all its threads when this returns.
     ///
     /// # Errors
     ///
     /// Fails if the signal cannot be delivered.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         if let Some(child) = self.child().as_ref() {
-            kill(Pid::from_raw(child.id() as i32), signal)?;
+            let pid = Pid::from_raw(child.id() as i32);
+            kill(pid, signal)?;
+            if signal == Signal::SIGSTOP {
+                // The threads keep running until one of them is scheduled to take the signal. The kernel reports
+                // the stop after the last thread. WNOWAIT leaves an exit status to `Child`.
+                waitid(Id::Pid(pid), WaitPidFlag::WSTOPPED | WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT)?;
+            }
         }
         Ok(())
     }
@@ -533,6 +540,15 @@ impl SqlServer {
     /// Fails if it does not exit cleanly.
     pub fn stop(&mut self) -> Result<()> {
         self.process.stop_with(Signal::SIGINT)
+    }
+
+    /// Sends a signal as [`ServerProcess::signal`] does.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the signal cannot be delivered.
+    pub fn signal(&self, signal: Signal) -> Result<()> {
+        self.process.signal(signal)
     }
 
     /// Returns the process id.

@@ -13,7 +13,19 @@ runs:
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none
-    # Debian's Go is too old for the client tests.
+    # Debian's GCC, Python, Java and Go are too old.
+    - name: Install GCC, Python and Java
+      shell: bash
+      run: |
+        micromamba create --yes --prefix /opt/tools --override-channels --channel conda-forge \
+          gxx_impl_linux-64=16 "python=$(cat .python-version)" openjdk=25
+        ln -s /opt/tools/bin/{python3,java,javac} /usr/local/bin
+        # The compilers use Debian's headers and libraries.
+        for names in cc:gcc gcc:gcc c++:g++ g++:g++; do
+          wrapper=/usr/local/bin/${names%:*}
+          printf '#!/bin/sh\nexec /opt/tools/bin/x86_64-conda-linux-gnu-%s --sysroot=/ "$@"\n' "${names#*:}" >"$wrapper"
+          chmod +x "$wrapper"
+        done
     - uses: actions/setup-go@v5
       with:
         go-version-file: tests/clients/go/tikv/go.mod

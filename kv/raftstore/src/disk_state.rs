@@ -255,7 +255,7 @@ impl DiskState {
         self.admitted.store(0, Ordering::Relaxed);
         let refill = (TRICKLE_BYTES_PER_SECOND * elapsed.as_secs_f64()) as i64;
         let refilled = |bytes: i64| Some((bytes + refill).min(TRICKLE_BYTES_PER_SECOND as i64));
-        let _ = self.trickle.fetch_update(Ordering::Relaxed, Ordering::Relaxed, refilled);
+        let _ = self.trickle.try_update(Ordering::Relaxed, Ordering::Relaxed, refilled);
         if self.has_full_peers() {
             let mut peers = self.full_peers.lock();
             peers.retain_mut(|peer| {

@@ -54,7 +54,7 @@ impl Support {
     /// Counts a renewal. Returns false if the support is withdrawn.
     fn renew(&self) -> bool {
         let renew = |state: u64| (state & WITHDRAWN == 0).then_some(state + 1);
-        self.state.fetch_update(Ordering::SeqCst, Ordering::SeqCst, renew).is_ok()
+        self.state.try_update(Ordering::SeqCst, Ordering::SeqCst, renew).is_ok()
     }
 
     fn is_withdrawn(&self) -> bool {

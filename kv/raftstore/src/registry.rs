@@ -206,7 +206,7 @@ impl RegionHandle {
     /// Returns whether a notification is due now that `index` is applied, and clears the request if so.
     pub(crate) fn take_apply_notification(&self, index: u64) -> bool {
         let due = |notify_index: u64| (notify_index <= index).then_some(u64::MAX);
-        self.notify_index.fetch_update(Ordering::SeqCst, Ordering::SeqCst, due).is_ok()
+        self.notify_index.try_update(Ordering::SeqCst, Ordering::SeqCst, due).is_ok()
     }
 
     /// Implements [`RaftKv::watch_applied`](super::RaftKv::watch_applied).

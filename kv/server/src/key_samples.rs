@@ -38,12 +38,12 @@ pub struct SampledRequest {
 }
 
 /// A truncated key.
-type ShortKey = SmallVec<[u8; INLINE_KEY_BYTES_MAX]>;
+type ShortKey = SmallVec<u8, INLINE_KEY_BYTES_MAX>;
 
 /// A [`SampledRequest`] as it is recorded. A request with one short key allocates nothing.
 struct RecordedRequest {
     access: KeyAccess,
-    keys: SmallVec<[ShortKey; 1]>,
+    keys: SmallVec<ShortKey, 1>,
     keys_per_sample: u64,
     /// The smallest and the largest key of a write, unless it has only one.
     span: Option<Box<(ShortKey, ShortKey)>>,
@@ -77,7 +77,7 @@ pub struct KeySamples {
 }
 
 fn truncated(key: &[u8]) -> ShortKey {
-    ShortKey::from_slice(&key[..key.len().min(KEY_BYTES_MAX)])
+    ShortKey::from(&key[..key.len().min(KEY_BYTES_MAX)])
 }
 
 impl KeySamples {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use rutile_kv_raftstore::apply::conf_change::is_joint;
 use rutile_kv_raftstore::worker::log_gc;

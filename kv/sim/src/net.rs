@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rutile_kv_raftstore::{RaftTransport, SnapshotSource};
 use rutile_proto::ids::{RegionId, StoreId};

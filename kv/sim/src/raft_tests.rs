@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use rand::Rng;
+use rand::RngExt;
 use rutile_kv_raftstore::sim_hooks::{Bug, crash_points_passed};
 
 use super::world::{ENCRYPTED, MS, World};

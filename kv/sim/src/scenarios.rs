@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use raft::eraftpb::{Message, MessageType};
-use rand::Rng;
+use rand::RngExt;
 use rutile_kv_engine::Cf;
 use rutile_kv_raftstore::sim_hooks::{self, Bug};
 use rutile_kv_raftstore::{Modify, RaftKv, WriteData};

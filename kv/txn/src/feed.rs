@@ -60,7 +60,6 @@ const FILE_BOUND_MARGIN_MS: u64 = 1000;
 
 /// Streams the changes of the requested ranges until every subscription has ended with an error, the store
 /// stops or the stream is dropped. With `hides_reserved`, the keys of the SQL layer are left out.
-#[must_use]
 pub fn event_feed(
     scheduler: &Scheduler,
     request: EventFeedRequest,

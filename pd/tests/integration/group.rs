@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft::eraftpb::{Entry, Message, MessageType};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_base::clock::Reading;
 use rutile_pd::Error;
 use rutile_pd::replicated::command::SystemBatch;

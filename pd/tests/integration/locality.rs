@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_base::units::ReadableDuration;
 use rutile_pd::cluster::heat::RegionHeat;
 use rutile_pd::cluster::region_tree::RegionInfo;

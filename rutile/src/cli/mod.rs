@@ -54,6 +54,8 @@ pub enum Command {
     Kv(KvArgs),
     /// Run a SQL server.
     Sql(SqlArgs),
+    /// Run a proxy beside an application, which keeps its connections open while nodes restart or are lost.
+    Proxy(ProxyArgs),
     /// Inspect and control a running cluster.
     Ctl(CtlArgs),
     /// Import dumps (mysqldump, mydumper) and CSV files.
@@ -302,6 +304,32 @@ pub struct SqlArgs {
     /// Letter case of database and table names in a new cluster, as in MySQL: 0, 1 or 2 [default: 0].
     #[arg(long, value_name = "N")]
     pub lower_case_table_names: Option<NameCase>,
+}
+
+/// Options of a proxy.
+#[derive(Debug, Clone, Args)]
+pub struct ProxyArgs {
+    /// One or more nodes, from which the proxy learns the others. A port is that node's --sql-port [default: 4000].
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', required = true)]
+    pub nodes: Vec<String>,
+    /// Listen address for the MySQL protocol.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:4000")]
+    pub addr: String,
+    /// Listen address for /ready, /status and /metrics [default: none].
+    #[arg(long, value_name = "HOST:PORT")]
+    pub status_addr: Option<String>,
+    /// Directory with the proxy's certificates, from `rutile cert proxy`. Defaults to RUTILE_CERTS.
+    #[arg(long, value_name = "DIR")]
+    pub certs: Option<PathBuf>,
+    /// Allow non-loopback addresses without certificates. Passwords and data then reach the nodes unencrypted.
+    #[arg(long, conflicts_with = "certs")]
+    pub insecure: bool,
+    /// error, warn, info, debug or trace.
+    #[arg(long, value_name = "LEVEL", default_value = "info")]
+    pub log_level: String,
+    /// Move each session to another node after each command that allows it, in order to test the checkpoints.
+    #[arg(long, hide = true)]
+    pub move_after_every_command: bool,
 }
 
 /// Options of `rutile ctl`.

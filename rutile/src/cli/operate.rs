@@ -98,6 +98,17 @@ fn period_s(text: &str) -> Result<u64, &'static str> {
 /// Subcommands of `rutile backup`.
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
+    /// List the databases and backups at a location, and the times that can be restored.
+    List {
+        /// Location of the backup.
+        #[arg(value_name = "URL")]
+        place: String,
+        /// File with the password of an encrypted backup.
+        #[arg(long, value_name = "FILE")]
+        encryption_password_file: Option<PathBuf>,
+        #[command(flatten)]
+        server: ServerArgs,
+    },
     /// Restore a backup into a playground in $TMPDIR, compare checksums and check all indexes.
     Verify {
         /// Location of the backup.
@@ -131,6 +142,9 @@ pub struct RestoreArgs {
     /// Restore although the backup was taken with another value of --lower-case-table-names.
     #[arg(long)]
     pub ignore_lower_case_table_names: bool,
+    /// Let the events run at once, although the backup is of another cluster.
+    #[arg(long)]
+    pub keep_events_enabled: bool,
     #[command(flatten)]
     pub transfer: TransferArgs,
     #[command(flatten)]
@@ -194,6 +208,14 @@ pub enum CertCommand {
         issue: IssueArgs,
         /// All host names and IP addresses of the machine.
         #[arg(required = true, value_name = "HOST")]
+        hosts: Vec<String>,
+    },
+    /// Issue a certificate for `rutile proxy`. It can only relay the sessions of MySQL clients.
+    Proxy {
+        #[command(flatten)]
+        issue: IssueArgs,
+        /// The names and IP addresses at which clients reach the proxy, besides localhost.
+        #[arg(value_name = "HOST")]
         hosts: Vec<String>,
     },
     /// Issue a certificate for `rutile ctl` and `rutile doctor`.

@@ -5,7 +5,7 @@
 //!   rounds.
 //! - `sha256_password`: the same salt and digest after `$5$`.
 
-use rand::Rng;
+use rand::RngExt;
 use rutile_error::{Error, Result};
 use sha1::{Digest, Sha1};
 use sha2::Sha256;

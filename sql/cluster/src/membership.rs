@@ -149,6 +149,12 @@ impl Membership {
         self.started.elapsed().as_millis() as u64
     }
 
+    /// Returns whether fewer than `ms` milliseconds have passed since the server started.
+    #[inline]
+    fn is_before(&self, ms: u64) -> bool {
+        Instant::now() < self.started + Duration::from_millis(ms)
+    }
+
     /// Returns the current lease.
     #[inline]
     pub fn lease(&self) -> SchemaLease {
@@ -158,13 +164,13 @@ impl Membership {
     /// Returns whether the lease is valid according to the local clock.
     #[inline]
     pub fn has_lease(&self) -> bool {
-        self.elapsed_ms() < self.lease().ends_ms
+        self.is_before(self.lease().ends_ms)
     }
 
     /// Returns whether the catalog is current according to the local clock.
     #[inline]
     pub fn is_current(&self) -> bool {
-        self.elapsed_ms() < self.lease().current_until_ms()
+        self.is_before(self.lease().current_until_ms())
     }
 
     /// Waits until the catalog is current.
@@ -422,7 +428,8 @@ impl Membership {
     /// the lease from before the reader obtained its definitions.
     #[inline]
     pub fn lease_covers_read(&self, lease: &SchemaLease) -> bool {
-        self.has_lease() && self.lease().expirations == lease.expirations
+        let current = self.lease();
+        self.is_before(current.ends_ms) && current.expirations == lease.expirations
     }
 
     /// Reads the registry, and divides the cluster's tasks among its servers. A server without a lease

@@ -295,13 +295,16 @@ impl TransactionSchema {
     }
 
     /// Returns whether the transaction's snapshot may have rows of this table under other IDs, or none at all
-    /// because the table is newer.
+    /// because the table is newer, or only some because it was unpublished.
     pub fn is_newer_than_snapshot(&self, table: &TableInfo) -> bool {
         if table.kind != TableKind::Base || table.id.is_temporary() {
             return false;
         }
         let before = self.snapshot_schema.table_by_id(table.id);
-        before.is_none_or(|(_, before)| before.version != table.version && is_reorganized(before, table))
+        before.is_none_or(|(_, before)| {
+            before.version != table.version
+                && (before.is_unpublished != table.is_unpublished || is_reorganized(before, table))
+        })
     }
 
     /// Records that the snapshot has not been taken yet, so that it will include the tables and indexes of

@@ -235,6 +235,7 @@ errors! {
     TooManyFields => 1117u16, "HY000", "Too many columns";
     TooBigRowSize { max: usize } => 1118u16, "42000", "Row size too large. The maximum row size for the used table type, not counting BLOBs, is {max}. This includes storage overhead, check the manual. You have to change some columns to TEXT or BLOBs";
     NoSuchTable { db: String, table: String } => 1146u16, "42S02", "Table '{db}.{table}' doesn't exist";
+    TableUnpublished { db: String, table: String } => 1146u16, "42S02", "Table '{db}.{table}' doesn't exist until its copy is complete; see `rutile migrate status`, or drop it if the job has been deleted";
     WrongColumnName { column: String } => 1166u16, "42000", "Incorrect column name '{column}'";
     BlobKeyWithoutLength { column: String } => 1170u16, "42000", "BLOB/TEXT column '{column}' used in key specification without a key length";
     PrimaryCantHaveNull => 1171u16, "42000", "All parts of a PRIMARY KEY must be NOT NULL; if you need NULL in a key, use UNIQUE instead";
@@ -538,6 +539,10 @@ errors! {
     /// A lock of the transaction was lost or expired. It is rolled back like a deadlock victim, and has the
     /// same number so that applications retry it.
     LockLost => 1213u16, "40001", "A lock that the transaction held was lost; try restarting transaction";
+    /// The session has moved to another server, without its transaction.
+    TransactionLost => 1213u16, "40001", "The server of the transaction was lost; try restarting transaction";
+    /// A proxy or one of its sessions is refused.
+    ProxyRefused { reason: String } => 1105u16, "HY000", "{reason}";
     QueryInterrupted => 1317u16, "70100", "Query execution was interrupted";
     TransactionInProgress => 1568u16, "25001", "Transaction characteristics can't be changed while a transaction is in progress";
     BinlogUnsafeSystemFunction => 1674u16, "HY000", "Statement is unsafe because it uses a system function that may return a different value on the replica.";
@@ -610,6 +615,7 @@ errors! {
     TtlOnTemporaryTable => 8151u16, "HY000", "Set TTL for temporary table is not allowed";
     TtlOnParentTable => 8152u16, "HY000", "Set TTL for a table referenced by foreign key is not allowed";
     CannotUndo { id: u64, reason: String } => 9130u16, "HY000", "Cannot undo transaction {id}: {reason}";
+    ConflictSkipped { conflict: String } => 9131u16, "HY000", "Skipped a conflict in {conflict}";
     InvalidSplit { reason: String } => 8212u16, "HY000", "Failed to split region ranges: {reason}";
     DdlJobInterrupted { times: u32 } => 8214u16, "HY000", "Cancelled DDL job: its server stopped {times} times before the job made progress; check the servers' logs and memory";
     CancelledDdlJob => 8214u16, "HY000", "Cancelled DDL job";
@@ -639,6 +645,10 @@ errors! {
     CloneFailed { reason: String } => 9142u16, "HY000", "The clone cannot be completed: {reason}";
     CloneHasWarnings { warnings: String } => 9143u16, "HY000", "The clone was completed with warnings: {warnings}";
     TtlDisabled { table: String } => 1105u16, "HY000", "Row expiry of table '{table}' is disabled; enable it with ALTER TABLE ... TTL_ENABLE = 'ON'";
+    EventDisabled { event: String } => 1105u16, "HY000", "Event {event} is disabled, because the backup is of another cluster; start it with ALTER EVENT {event} ENABLE";
+    /// `rutile restore` prints the text after the first colon as a statement.
+    SettingDiffers { statement: String } => 9145u16, "HY000", "A setting differs from that of the backup's cluster. To adopt it: {statement}";
+    SettingsUnknown => 9146u16, "HY000", "The backup does not record the global settings of its cluster. Compare time_zone, sql_mode and the others by hand";
     FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS; a full disk also releases them)";
     FullBackupAfterIncident => 1105u16, "HY000", "Taking a full backup: the earlier backups may lack a transaction";
     FullBackupAfterRecovery { time: String } => 1105u16, "HY000", "Taking a full backup: the cluster was recovered. The earlier timeline can be restored AS OF any time up to {time}";

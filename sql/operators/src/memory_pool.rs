@@ -69,7 +69,12 @@ impl MemoryPool for StatementPool {
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         let quota = self.memory.quota_bytes();
         let is_buffering = self.is_for_sort && reservation.consumer().can_spill();
-        let fits = may_buffer(&self.memory, reservation.size(), additional)
+        // A sort's buffers may have taken all that they can get by the time that its merge needs more. The
+        // merge cannot spill, so it gets half of the last quarter.
+        let is_merging = self.is_for_sort && !is_buffering;
+        let fits_merge =
+            is_merging && self.memory.used_bytes().saturating_add(additional) <= quota - quota / 8;
+        let fits = (fits_merge || may_buffer(&self.memory, reservation.size(), additional))
             && !(is_buffering && reservation.size().saturating_add(additional) > quota / 3)
             && !self.exceeds_share(reservation, additional);
         if fits && self.memory.grow(additional).is_ok() {
@@ -110,6 +115,20 @@ mod tests {
         assert!(matches!(groups.try_grow(1), Err(DataFusionError::ResourcesExhausted(_))));
         groups.free();
         groups.try_grow(50 << 20).unwrap();
+    }
+
+    #[test]
+    fn merge_of_a_sort_can_grow_after_its_buffers_are_full() {
+        let memory = Arc::new(MemoryTracker::with_quota(64 << 20));
+        memory.force_grow(20 << 20);
+        let pool: Arc<dyn MemoryPool> = Arc::new(StatementPool { memory, is_for_sort: true });
+        let merge = MemoryConsumer::new("merge").register(&pool);
+        let output = MemoryConsumer::new("output").with_can_spill(true).register(&pool);
+        merge.try_grow(8 << 20).unwrap();
+        output.try_grow(20 << 20).unwrap();
+        assert!(output.try_grow(1).is_err());
+        merge.try_grow(8 << 20).unwrap();
+        assert!(merge.try_grow(1).is_err());
     }
 
     #[test]

@@ -282,6 +282,7 @@ impl AutoAnalyzer {
         if table.kind != TableKind::Base
             || rows < settings.rows_min as f64
             || table.access() == TableAccess::None
+            || table.is_unpublished
         {
             return false;
         }

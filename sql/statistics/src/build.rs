@@ -6,7 +6,7 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_error::Result;
 use rutile_expr::EvalContext;
 use rutile_schema::model::{ColumnId, ColumnInfo, HandleKind, IndexInfo, TableInfo};

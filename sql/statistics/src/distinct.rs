@@ -83,7 +83,7 @@ mod tests {
     use std::iter::repeat_n;
 
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

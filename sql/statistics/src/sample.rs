@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{Client, KvPair, ScanOptions, Snapshot};
 use rutile_proto::ids::Timestamp;

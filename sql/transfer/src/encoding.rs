@@ -7,6 +7,8 @@ pub enum ColumnEncoding {
     Text,
     /// JSON, sent as escaped text.
     Json,
+    /// JSON with the types of its values, sent as the escaped argument of RUTILE_FROM_TYPED_JSON().
+    TypedJson,
     /// Binary data, sent as hexadecimal.
     Bytes,
     /// BIT values, sent as hexadecimal without leading zero bytes.
@@ -17,7 +19,7 @@ impl ColumnEncoding {
     /// Returns whether values are sent as escaped text.
     #[inline]
     pub fn is_text(self) -> bool {
-        matches!(self, ColumnEncoding::Text | ColumnEncoding::Json)
+        matches!(self, ColumnEncoding::Text | ColumnEncoding::Json | ColumnEncoding::TypedJson)
     }
 }
 
@@ -31,15 +33,18 @@ pub fn is_special(byte: u8) -> bool {
 pub fn encode_value(bytes: &[u8], encoding: ColumnEncoding, line: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     match encoding {
-        ColumnEncoding::Text | ColumnEncoding::Json => {
-            for &byte in bytes {
-                match byte {
-                    b'\t' => line.extend_from_slice(b"\\t"),
-                    b'\n' => line.extend_from_slice(b"\\n"),
-                    b'\\' => line.extend_from_slice(b"\\\\"),
-                    _ => line.push(byte),
-                }
+        ColumnEncoding::Text | ColumnEncoding::Json | ColumnEncoding::TypedJson => {
+            let mut start = 0;
+            for position in memchr::memchr3_iter(b'\t', b'\n', b'\\', bytes) {
+                line.extend_from_slice(&bytes[start..position]);
+                line.extend_from_slice(match bytes[position] {
+                    b'\t' => b"\\t",
+                    b'\n' => b"\\n",
+                    _ => b"\\\\",
+                });
+                start = position + 1;
             }
+            line.extend_from_slice(&bytes[start..]);
         }
         ColumnEncoding::Bytes | ColumnEncoding::Bits => {
             let zeros = bytes.iter().take_while(|byte| **byte == 0).count();

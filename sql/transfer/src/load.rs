@@ -23,6 +23,7 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 const QUEUED_CHUNKS_MAX: usize = 4;
 /// Maximum number of warnings shown per table.
 const WARNINGS_MAX: usize = 5;
+const ER_DUP_ENTRY: u16 = 1062;
 
 /// A database-qualified table name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -161,6 +162,10 @@ pub fn statement(
             ColumnEncoding::Json if charset == "binary" => {
                 fields.push(format!("@v{index}"));
                 set.push(format!("{} = CONVERT(@v{index} USING utf8mb4)", quoted(column)));
+            }
+            ColumnEncoding::TypedJson => {
+                fields.push(format!("@v{index}"));
+                set.push(format!("{} = RUTILE_FROM_TYPED_JSON(@v{index})", quoted(column)));
             }
             ColumnEncoding::Text | ColumnEncoding::Json => fields.push(quoted(column)),
             ColumnEncoding::Bytes | ColumnEncoding::Bits => {
@@ -328,8 +333,10 @@ async fn check_warnings(conn: &mut Conn, name: &TableName, locations: &RowLocati
     if count == 0 && skipped == 0 {
         return Ok(Vec::new());
     }
-    let warnings: Vec<(String, u16, String)> =
+    let mut warnings: Vec<(String, u16, String)> =
         conn.query("SHOW WARNINGS").await.map_err(|error| client_error(&error))?;
+    // A duplicate is the likeliest reason for a skipped row.
+    warnings.sort_by_key(|(_, code, _)| *code != ER_DUP_ENTRY);
     let locations = locations.lock();
     let mut texts: Vec<String> = warnings
         .iter()

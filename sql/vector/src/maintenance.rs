@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_client::{AbsentKey, Client, KvPair, LockOptions, LockWait, ReadView, ScanOptions};
 use rutile_client::{Transaction, TxnMode, TxnOptions};
 use rutile_error::{Error, Result};

@@ -1,6 +1,6 @@
 //! Random expressions, represented as trees so that they can be shrunk.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// An expression: a template with a `{}` placeholder for each argument.

@@ -1,6 +1,6 @@
 //! Random scripts: tables, rows, DML statements and a final query.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::expr::{ExprKind, FuzzExpr};

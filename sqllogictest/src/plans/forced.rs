@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Session, skewed};
 

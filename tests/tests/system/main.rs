@@ -9,6 +9,7 @@ mod cluster;
 mod fault;
 mod operations;
 mod project;
+mod proxy;
 mod schema;
 mod sql;
 mod transactions;

@@ -131,7 +131,7 @@ impl Default for MemoryTracker {
 /// Adds `bytes` to a counter and returns the sum, unless that would exceed the limit.
 fn try_add(counter: &AtomicUsize, bytes: usize, limit_bytes: usize) -> Option<usize> {
     let sum = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= limit_bytes);
-    counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).ok().map(|before| before + bytes)
+    counter.try_update(Ordering::Relaxed, Ordering::Relaxed, sum).ok().map(|before| before + bytes)
 }
 
 impl MemoryTracker {

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_kv_txn::commands;
 use rutile_kv_txn::gc::collect_garbage;
 use rutile_kv_txn::mvcc::key::Key;

@@ -117,7 +117,7 @@ impl Engine {
 
 #[cfg(test)]
 mod tests {
-    use rand::RngCore;
+    use rand::Rng;
 
     use super::*;
     use crate::config::EngineConfig;

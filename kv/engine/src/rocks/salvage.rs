@@ -319,7 +319,7 @@ mod tests {
     use std::path::PathBuf;
 
     use rand::rngs::StdRng;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
 
     use super::*;
 

@@ -7,6 +7,27 @@ use rocksdb::{IngestExternalFileOptions, Options, ReadOptions, ReadTier, SstFile
 use super::Inner;
 use crate::{Cf, Engine, Error, Result, rocks, sst_numbers};
 
+/// The attempts to ingest a file before the engine fails, and the pause between them.
+const INGEST_ATTEMPTS_MAX: usize = 100;
+const INGEST_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
+
+/// Repeats an ingestion that RocksDB has refused with `TryAgain`. It does so before it changes anything, if
+/// the memtables are not empty after the flush that precedes the ingestion.
+fn repeat_while_refused(
+    ingest: impl Fn() -> std::result::Result<(), rocksdb::Error>,
+) -> std::result::Result<(), rocksdb::Error> {
+    for _ in 1..INGEST_ATTEMPTS_MAX {
+        match ingest() {
+            Err(error) if error.kind() == rocksdb::ErrorKind::TryAgain => {
+                tracing::info!(%error, "repeating the ingestion of a file");
+                std::thread::sleep(INGEST_PAUSE);
+            }
+            result => return result,
+        }
+    }
+    ingest()
+}
+
 /// Options for writing an SST file of one column family.
 pub struct SstOptions(Options);
 
@@ -35,7 +56,7 @@ impl Engine {
             options.set_move_files(true);
             let inner: &Inner = &self.inner;
             let ingest = || inner.db.ingest_external_file_cf_opts(inner.handle(*cf), &options, vec![&link]);
-            inner.ingested.during(ingest).map_err(|e| match Error::from(e) {
+            repeat_while_refused(|| inner.ingested.during(ingest)).map_err(|e| match Error::from(e) {
                 Error::Corruption(text) if sst_numbers(&text).is_empty() => {
                     inner.halt(Error::Corruption(format!("{}: {text}", path.display())))
                 }

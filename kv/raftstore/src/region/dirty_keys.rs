@@ -93,8 +93,8 @@ struct Segment {
 /// Records the changes of one command while it is applied.
 pub struct ChangeRecorder {
     index: u64,
-    trackers: SmallVec<[Arc<DirtyKeyTracker>; 1]>,
-    feeds: SmallVec<[Arc<CommitBuffer>; 2]>,
+    trackers: SmallVec<Arc<DirtyKeyTracker>, 1>,
+    feeds: SmallVec<Arc<CommitBuffer>, 2>,
     /// Whether the region has or had a change feed.
     checks_commits: bool,
     empty_ranges: Option<Arc<EmptyRanges>>,
@@ -234,8 +234,8 @@ impl Subscribers {
         Some(ResolvedMark { ts: shared.fold(mark.ts, Ord::max), ..mark })
     }
 
-    fn live_trackers(&mut self) -> SmallVec<[Arc<DirtyKeyTracker>; 1]> {
-        let trackers: SmallVec<[Arc<DirtyKeyTracker>; 1]> =
+    fn live_trackers(&mut self) -> SmallVec<Arc<DirtyKeyTracker>, 1> {
+        let trackers: SmallVec<Arc<DirtyKeyTracker>, 1> =
             self.trackers.iter().filter_map(Weak::upgrade).collect();
         let is_active = |tracker: &Arc<DirtyKeyTracker>| !tracker.is_expired();
         if trackers.len() < self.trackers.len() || !trackers.iter().all(is_active) {

@@ -204,7 +204,7 @@ impl EmptyRanges {
             let id = state.last_probe_id;
             let unchanged = Bytes::new()..Bytes::from_static(PROBE_END);
             state.probes.push_back(Watch { id, key, unchanged, since: latest_index });
-            Some(id).filter(|_| latest_index <= applied_index)?
+            (latest_index <= applied_index).then_some(id)?
         };
         Some(Probe { ranges: Arc::clone(self), id, applied_index })
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raft::eraftpb::{ConfChangeType, HardState};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_base::units::{ByteSize, ReadableDuration};
 use rutile_health::checks;
 use rutile_kv_engine::{Cf, DataGap, Error, RaftLog};

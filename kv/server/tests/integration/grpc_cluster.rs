@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
-use rand::RngCore;
+use rand::Rng;
 use rutile_base::units::ByteSize;
 use rutile_kv_engine::Cf;
 use rutile_kv_raftstore::pd_client::PdClient;

@@ -10,7 +10,7 @@ use crate::support::cluster::TestCluster;
 use crate::support::net::{FilterAction, endpoints};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_linear::{NEVER, Op, OpKind, is_linearizable};
 use rutile_proto::metapb::PeerRole;
 use tokio::sync::RwLock;

@@ -1,6 +1,6 @@
 //! Tests of the Raft log that stores retain for an absent replica.
 
-use rand::RngCore;
+use rand::Rng;
 use rutile_base::units::{ByteSize, ReadableDuration};
 use rutile_kv_server::config::Config;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_base::disk::DiskSpace;
 use rutile_base::units::ByteSize;
 use rutile_kv_engine::{Cf, IterOptions};

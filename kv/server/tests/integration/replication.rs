@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use raft::eraftpb::{ConfChangeType, MessageType};
-use rand::RngCore;
+use rand::Rng;
 use rutile_base::units::ByteSize;
 use rutile_kv_engine::Cf;
 use rutile_kv_raftstore::{Modify, RaftKv, WriteData};

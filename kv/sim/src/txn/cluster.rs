@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_client::Client;
 use rutile_kv_raftstore::sim_hooks;
 use rutile_proto::ids::{LeaseId, StoreId, Timestamp};

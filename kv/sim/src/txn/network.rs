@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_client::{StoreRequest, TransportError};
 use rutile_kv_server::service::Service;
 use rutile_proto::ids::{StoreId, Timestamp};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_client::backoff::Backoff;
 use rutile_client::{
     AbsentKey, Client, CommitGate, Error, ExpectedReads, KeyLock, LockOptions, LockScanOptions, LockWait,

@@ -79,6 +79,6 @@ pub(super) fn encode(row: Row, list: &[Element]) -> Bytes {
 }
 
 pub(super) fn decode(value: &[u8]) -> List {
-    let elements = value.chunks_exact(2).map(|bytes| Element::from_be_bytes([bytes[0], bytes[1]]));
+    let elements = value.as_chunks::<2>().0.iter().map(|bytes| Element::from_be_bytes(*bytes));
     elements.filter(|element| *element != 0).collect()
 }

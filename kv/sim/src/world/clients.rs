@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rutile_kv_engine::Cf;
 use rutile_kv_raftstore::{Modify, RaftKv, WriteData};
 use rutile_linear::{NEVER, OPS_MAX, Op, OpKind};

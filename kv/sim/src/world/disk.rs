@@ -3,7 +3,7 @@
 
 use raft::eraftpb::Entry;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_kv_engine::{LossyFs, RaftLog};
 use rutile_proto::ids::RegionId;
 

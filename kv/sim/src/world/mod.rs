@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_base::units::{ByteSize, ReadableDuration};
 use rutile_kv_engine::{Engine, LossyFs, RaftLog};
 use rutile_kv_raftstore::clock::MonotonicClock;

@@ -43,7 +43,7 @@ struct InFlightEntry {
     raw_key: Bytes,
     /// The locks without their values, oldest first; several if commits are pipelined. The keys of a request
     /// usually share one.
-    locks: SmallVec<[Arc<Lock>; 1]>,
+    locks: SmallVec<Arc<Lock>, 1>,
 }
 
 impl InFlightEntry {

@@ -39,7 +39,7 @@ struct Latch {
 /// The latches of one command; released on drop.
 pub struct LatchGuard {
     latches: Arc<Inner>,
-    hashes: SmallVec<[u64; 8]>,
+    hashes: SmallVec<u64, 8>,
 }
 
 impl Default for Latches {
@@ -129,8 +129,8 @@ impl Latches {
     }
 
     /// Returns the distinct hashes of `keys`, in ascending order.
-    fn hashes_of<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> SmallVec<[u64; 8]> {
-        let mut hashes: SmallVec<[u64; 8]> = keys.map(|key| self.0.hasher.hash_one(key)).collect();
+    fn hashes_of<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> SmallVec<u64, 8> {
+        let mut hashes: SmallVec<u64, 8> = keys.map(|key| self.0.hasher.hash_one(key)).collect();
         if hashes.len() > 1 {
             hashes.sort_unstable();
             hashes.dedup();

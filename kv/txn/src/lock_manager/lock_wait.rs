@@ -37,7 +37,7 @@ use crate::mvcc::key::Key;
 /// Maximum wait per request. It is below the 2 s after which some clients abandon a request.
 pub const WAIT_MS_MAX: u64 = 1000;
 
-type Txns = SmallVec<[Timestamp; 2]>;
+type Txns = SmallVec<Timestamp, 2>;
 
 /// A request to wait for a lock.
 #[derive(Debug, Clone)]
@@ -73,7 +73,7 @@ struct Waiter {
     request: WaitRequest,
     queued_at: Instant,
     /// The transactions that it waits for in the graph, and since when.
-    edges: SmallVec<[(Timestamp, Instant); 1]>,
+    edges: SmallVec<(Timestamp, Instant), 1>,
     /// The transactions that have since locked the gap around the key in order to wait at its end.
     later_scans: Txns,
     /// Whether a scan was made a deadlock victim in its place.

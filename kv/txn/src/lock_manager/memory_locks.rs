@@ -45,7 +45,7 @@ const CLOSE_DURATION: Duration = Duration::from_secs(5);
 const ENTRY_OVERHEAD_BYTES: usize = 112;
 
 /// An encoded key.
-type EncodedKey = SmallVec<[u8; 32]>;
+type EncodedKey = SmallVec<u8, 32>;
 /// The locks of one key in their compact storage encoding, because a transaction may hold millions.
 type EncodedLocks = Box<[u8]>;
 type Locks = BTreeMap<EncodedKey, EncodedLocks>;
@@ -567,7 +567,7 @@ impl RegionView {
         let mut freed_bytes = 0;
         for (key, lock) in locks {
             let encoded = key.encoded();
-            let stored = match state.locks.entry(EncodedKey::from_slice(encoded)) {
+            let stored = match state.locks.entry(EncodedKey::from(encoded)) {
                 Entry::Vacant(entry) => entry.insert(locks_to_bytes(std::slice::from_ref(lock)).into()),
                 Entry::Occupied(entry) => {
                     let stored = entry.into_mut();

@@ -29,7 +29,7 @@ const STRIPES_MAX: usize = 4;
 
 struct Request {
     /// Raw keys, in order.
-    keys: SmallVec<[Bytes; 2]>,
+    keys: SmallVec<Bytes, 2>,
     range: Option<KeySpan>,
 }
 
@@ -57,7 +57,7 @@ pub struct RangeLatches(Arc<KeyShards<Mutex<Shard>>>);
 pub struct RangeLatchGuard {
     latches: RangeLatches,
     /// The index of each of its shards, and its id there.
-    entries: SmallVec<[(usize, u64); 2]>,
+    entries: SmallVec<(usize, u64), 2>,
 }
 
 impl Request {
@@ -127,7 +127,7 @@ impl Default for RangeLatches {
 
 impl RangeLatches {
     /// Registers raw `keys` and a raw `range`, and waits for the earlier requests that conflict. Cancel-safe.
-    pub async fn acquire(&self, keys: SmallVec<[Bytes; 2]>, range: Option<KeySpan>) -> RangeLatchGuard {
+    pub async fn acquire(&self, keys: SmallVec<Bytes, 2>, range: Option<KeySpan>) -> RangeLatchGuard {
         let (guard, waiting) = self.register(keys, range);
         for granted in waiting {
             // The sender stays registered for as long as the guard exists.
@@ -137,14 +137,14 @@ impl RangeLatches {
     }
 
     /// Like [`RangeLatches::acquire`], but returns `None` instead of waiting.
-    pub fn try_acquire(&self, keys: SmallVec<[Bytes; 2]>, range: Option<KeySpan>) -> Option<RangeLatchGuard> {
+    pub fn try_acquire(&self, keys: SmallVec<Bytes, 2>, range: Option<KeySpan>) -> Option<RangeLatchGuard> {
         let (guard, waiting) = self.register(keys, range);
         waiting.is_empty().then_some(guard)
     }
 
     /// Returns the indexes of a request's shards, in ascending order.
-    fn shards_of(&self, request: &Request) -> SmallVec<[usize; 4]> {
-        let mut indexes: SmallVec<[usize; 4]> = SmallVec::new();
+    fn shards_of(&self, request: &Request) -> SmallVec<usize, 4> {
+        let mut indexes: SmallVec<usize, 4> = SmallVec::new();
         // Only ranges look for keys, and they look in every stripe, so all keys can use the same one.
         let stripe = request.keys.first().map_or(0, |key| self.0.stripe_of(key));
         for key in &request.keys {
@@ -164,7 +164,7 @@ impl RangeLatches {
     /// Adds a request to its shards. Returns a receiver for each shard in which it has to wait.
     fn register(
         &self,
-        mut keys: SmallVec<[Bytes; 2]>,
+        mut keys: SmallVec<Bytes, 2>,
         range: Option<KeySpan>,
     ) -> (RangeLatchGuard, Vec<oneshot::Receiver<()>>) {
         // The keys of a large command are sorted, apart from one at the end, which a merge sort exploits.
@@ -173,7 +173,7 @@ impl RangeLatches {
         let indexes = self.shards_of(&request);
         let mut guard = RangeLatchGuard { latches: self.clone(), entries: SmallVec::new() };
         let mut waiting = Vec::new();
-        let mut shards: SmallVec<[MutexGuard<'_, Shard>; 4]> =
+        let mut shards: SmallVec<MutexGuard<'_, Shard>, 4> =
             indexes.iter().map(|index| self.0.get(*index).lock()).collect();
         for (index, shard) in indexes.iter().zip(shards.iter_mut()) {
             let (id, granted) = shard.insert(Arc::clone(&request));

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_base::background;
 use rutile_kv_engine::{Cf, IterOptions, in_unit_tests};
 use rutile_kv_raftstore::RegionSnapshot;

@@ -389,7 +389,7 @@ impl LockTracker {
 mod tests {
     use bytes::Bytes;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use rutile_kv_raftstore::{Modify, WriteData};
     use rutile_proto::kvrpcpb::Context;
 

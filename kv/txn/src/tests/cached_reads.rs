@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_kv_raftstore::RecordObserver;
 use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::kvrpcpb::*;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_kv_engine::{Cf, IterOptions};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::update_locks_request::Action;

@@ -242,7 +242,7 @@ impl Queue {
         let is_alone = self.may_be_alone && self.other_servers().next().is_none();
         self.has_lone_peer = has_lone_peer;
         if is_alone != self.alone_since.is_some() {
-            self.alone_since = Some(self.next_sequence()).filter(|_| is_alone);
+            self.alone_since = is_alone.then_some(self.next_sequence());
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::lock::LockMode::{self, *};
 use rutile_schema::model::lock::LockRequest;

@@ -109,6 +109,7 @@ pub struct Peers {
     client: Client,
     id: u64,
     address: String,
+    sql_address: OnceLock<String>,
     secret: Secret,
     number: OnceLock<u32>,
     credentials: Credentials,
@@ -130,6 +131,7 @@ impl Peers {
             id,
             credentials: Credentials::new(id, &secret),
             address,
+            sql_address: OnceLock::new(),
             secret,
             number: OnceLock::new(),
             handlers: RwLock::default(),
@@ -161,7 +163,25 @@ impl Peers {
 
     /// Returns this server's endpoint, for its registry entry.
     pub fn endpoint(&self) -> PeerEndpoint {
-        PeerEndpoint { address: self.address.clone(), secret: self.secret.clone(), number: self.number() }
+        PeerEndpoint {
+            address: self.address.clone(),
+            sql_address: self.sql_address.get().cloned(),
+            secret: self.secret.clone(),
+            number: self.number(),
+        }
+    }
+
+    /// Sets the `host:port` at which proxies reach this server. It must be called before the server registers.
+    pub fn advertise_sql_address(&self, address: String) {
+        self.sql_address.get_or_init(|| address);
+    }
+
+    /// Returns the IDs and the MySQL ports of this server and of those in the cached registry.
+    pub fn sql_addresses(&self) -> Vec<(u64, String)> {
+        let directory = self.directory.read();
+        let others = directory.servers.iter().map(|(id, peer)| (*id, peer.sql_address.as_ref()));
+        let all = others.chain([(self.id, self.sql_address.get())]);
+        all.filter_map(|(id, address)| Some((id, address?.clone()))).collect()
     }
 
     /// Returns the address of this server or of one in the cached registry.

@@ -33,6 +33,7 @@ const CONNECTION_AGE_MAX: Duration = Duration::from_secs(120);
 /// The client for one other server.
 pub(super) struct Peer {
     address: String,
+    pub sql_address: Option<String>,
     number: u32,
     key: hmac::Key,
     /// The connection, which is restored after a failure, and the time of its creation.
@@ -43,6 +44,7 @@ impl Peer {
     pub(super) fn new(endpoint: &PeerEndpoint) -> Peer {
         Peer {
             address: endpoint.address.clone(),
+            sql_address: endpoint.sql_address.clone(),
             number: endpoint.number,
             key: endpoint.secret.key(),
             channel: Mutex::new(None),

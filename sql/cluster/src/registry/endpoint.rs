@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 pub struct PeerEndpoint {
     /// The status port, as `host:port`.
     pub address: String,
+    /// The MySQL port, as `host:port`. Release 0.5 does not write it.
+    #[serde(default)]
+    pub sql_address: Option<String>,
     pub(crate) secret: Secret,
     /// The server number, which is part of its connection ids.
     pub(crate) number: u32,

@@ -241,6 +241,14 @@ impl UserVars {
         self.lock().0.clone()
     }
 
+    /// Returns whether no variable has been set since [`UserVars::list`] returned `list`.
+    #[must_use]
+    pub fn are_unchanged(&self, list: &UserVarValues) -> bool {
+        let values = &self.lock().0;
+        let is_listed = |(name, value)| list.get(name).is_some_and(|listed| Arc::ptr_eq(listed, value));
+        values.len() == list.len() && values.iter().all(is_listed)
+    }
+
     /// Replaces all variables with those that [`UserVars::list`] has returned.
     pub fn restore(&self, list: UserVarValues) {
         let mut guard = self.lock();

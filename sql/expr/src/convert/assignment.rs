@@ -122,7 +122,7 @@ fn assign_from_json(ctx: &EvalContext, value: &Json, target: &AssignTarget<'_>) 
         (Family::Int, _) if to.tp != MysqlType::Bit => ("INTEGER", scalar::to_integer(value)),
         (Family::Decimal, _) => ("DECIMAL", scalar::to_decimal(value).map(Datum::Decimal)),
         (Family::Double, _) => ("DOUBLE", scalar::to_double(value).map(Datum::Double)),
-        (Family::Time, Json::String(_) | Json::Date(_) | Json::DateTime(_))
+        (Family::Time, Json::String(_) | Json::Date(_) | Json::DateTime(_) | Json::Timestamp(_))
         | (Family::Duration, Json::String(_) | Json::Time(_)) => {
             return assign_text(ctx, value.to_unquoted(), target);
         }
@@ -552,9 +552,7 @@ fn assign_string(
         }
         other => to_text(&other, from),
     };
-    if !text.is_ascii()
-        && let Some((offset, _)) = text.char_indices().find(|(_, c)| !charset.can_encode(*c))
-    {
+    if let Some(offset) = charset.find_unencodable(&text) {
         ctx.bad_value(target.incorrect("string", printable(&text.as_bytes()[offset..])))?;
         text = convert::convert_charset(text, to.collation);
     }

@@ -542,7 +542,7 @@ fn cast_string(ctx: &EvalContext, value: &Datum, from: &FieldType, to: &FieldTyp
 #[must_use]
 pub fn convert_charset(text: String, collation: Collation) -> String {
     let charset = collation.charset();
-    if text.is_ascii() || text.chars().all(|c| charset.can_encode(c)) {
+    if charset.find_unencodable(&text).is_none() {
         return text;
     }
     text.chars().map(|c| if charset.can_encode(c) { c } else { '?' }).collect()

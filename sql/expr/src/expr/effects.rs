@@ -78,19 +78,15 @@ fn is_total(call: &Call) -> bool {
         "coerce" => call.args.iter().all(Expr::is_constant),
         "and" | "or" | "xor" | "not" | "is_true" | "is_false" => call.args.iter().all(is_truth),
         "case" | "if" => call.args.as_chunks::<2>().0.iter().all(|[condition, _]| is_truth(condition)),
-        "cast" => call.args.iter().map(Expr::field_type).all(|from| match (from.family(), result.family()) {
+        "cast" => call.args.iter().all(|arg| match (arg.field_type().family(), result.family()) {
             (Family::Null, _) | (Family::Time, Family::Time) => true,
             (Family::Int | Family::Decimal, Family::Decimal) => {
-                let whole_digits = from.decimal_precision().saturating_sub(from.decimal_scale().into());
-                whole_digits + u32::from(result.decimals) <= result.flen
+                whole_digits(arg) + u32::from(result.decimals) <= result.flen
             }
             (Family::Int | Family::Decimal, Family::Double | Family::String) => true,
             _ => false,
         }),
-        "/" => {
-            let is_nonzero = |divisor: &Expr| matches!(divisor, Expr::Literal { value: Datum::Decimal(value), .. } if !value.is_zero());
-            result.flen < DECIMAL_PRECISION_MAX && call.args.get(1).is_some_and(is_nonzero)
-        }
+        "/" => result.flen < DECIMAL_PRECISION_MAX && call.args.get(1).is_some_and(is_safe_divisor),
         "+" | "-" | "*" => match result.family() {
             Family::Decimal => result.flen < DECIMAL_PRECISION_MAX,
             Family::Int if !result.unsigned => call.args.iter().all(|arg| match arg {
@@ -99,6 +95,28 @@ fn is_total(call: &Call) -> bool {
             }),
             _ => false,
         },
+        _ => false,
+    }
+}
+
+/// Returns the highest number of digits that an exact number has before its decimal point.
+fn whole_digits(number: &Expr) -> u32 {
+    match number {
+        Expr::Literal { value: Datum::Int(value), .. } => value.unsigned_abs().max(1).ilog10() + 1,
+        _ => {
+            number.field_type().decimal_precision().saturating_sub(number.field_type().decimal_scale().into())
+        }
+    }
+}
+
+/// Returns whether an expression is an exact number that is known not to be zero.
+fn is_safe_divisor(divisor: &Expr) -> bool {
+    match divisor {
+        Expr::Literal { value: Datum::Decimal(value), .. } => !value.is_zero(),
+        // An integer divisor is converted to a decimal.
+        Expr::Call(call) if call.func.name == "cast" && call.field_type.family() == Family::Decimal => {
+            matches!(call.args[..], [Expr::Literal { value: Datum::Int(value), .. }] if value != 0)
+        }
         _ => false,
     }
 }

@@ -442,7 +442,7 @@ fn string_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         },
         "random_bytes" => 1024,
         "regexp_replace" => LONG_TEXT_CHARS / 4,
-        "json_pretty" | "current_role" => LONG_TEXT_CHARS,
+        "json_pretty" | "rutile_to_typed_json" | "current_role" => LONG_TEXT_CHARS,
         _ => return None,
     })
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::cmp::Ordering;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_expr::func::compare::compare_datums;
 use rutile_types::index_key::{self, KeyPart};
 use rutile_types::row::{self, Cell, RowView};

@@ -15,7 +15,7 @@ use arrow::datatypes::{SchemaRef, UInt8Type};
 use datafusion_expr::{Accumulator, EmitTo, GroupsAccumulator};
 use datafusion_physical_expr::GroupsAccumulatorAdapter;
 use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_values};
-use datafusion_physical_plan::aggregates::order::GroupOrdering;
+use datafusion_physical_plan::aggregates::order::GroupClustering;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
 use rutile_base::memory::measure;
@@ -205,7 +205,8 @@ impl GroupStates {
 
     fn new_key_table(&self) -> Result<Box<dyn GroupValues>> {
         let keys: Vec<usize> = (0..self.grouping.keys.len()).collect();
-        new_group_values(Arc::new(self.schema.project(&keys)?), &GroupOrdering::None).map_err(from_datafusion)
+        new_group_values(Arc::new(self.schema.project(&keys)?), &GroupClustering::None)
+            .map_err(from_datafusion)
     }
 
     fn keys(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {

@@ -97,6 +97,9 @@ impl StorePlan {
     }
 }
 
+/// Functions that a store of release 0.5 lacks, and that the replication job uses during an upgrade.
+const TYPED_JSON_FUNCTIONS: [&str; 2] = ["rutile_from_typed_json", "rutile_to_typed_json"];
+
 /// Functions that belong to subqueries or read session state, which only the SQL server has.
 const SESSION_FUNCTIONS: [&str; 17] = [
     "aes_decrypt",
@@ -129,7 +132,9 @@ pub fn can_push_down(expr: &Expr) -> bool {
     expr.visit(&mut |part| {
         if let Expr::Call(call) = part {
             let name = call.func.name;
-            pushable &= call.func.volatility != Volatility::Volatile && !SESSION_FUNCTIONS.contains(&name);
+            pushable &= call.func.volatility != Volatility::Volatile
+                && !SESSION_FUNCTIONS.contains(&name)
+                && !TYPED_JSON_FUNCTIONS.contains(&name);
         }
         pushable
     });

@@ -9,7 +9,7 @@ use arrow::record_batch::RecordBatch;
 use datafusion_execution::TaskContext;
 use datafusion_physical_expr_common::sort_expr::PhysicalSortExpr;
 use futures::StreamExt;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rutile_error::Result;
 use rutile_expr::batch;
 use rutile_expr::context::EvalContext;

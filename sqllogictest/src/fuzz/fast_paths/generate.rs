@@ -1,7 +1,7 @@
 //! Generates scripts that reach the fast paths. A script has every template, and repeats each with other
 //! literals, as text and as a prepared statement.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 

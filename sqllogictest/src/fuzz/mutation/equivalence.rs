@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 use mysql_async::Value;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::client::{Cell, Request, Rows};

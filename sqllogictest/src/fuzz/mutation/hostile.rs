@@ -1,7 +1,7 @@
 //! Generates statements with wide values and long literals, in queries, schema changes and account
 //! statements.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::tokens::pick;

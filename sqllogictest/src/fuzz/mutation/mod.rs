@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_tests::process::Playground;
 
 pub use self::corpus::Corpus;

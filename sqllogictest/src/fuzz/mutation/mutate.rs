@@ -1,6 +1,6 @@
 //! Statement mutation: garbles the tokens of a statement, replaces its values, or combines it with another.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::corpus::Corpus;

@@ -1,6 +1,6 @@
 //! Scales a statement up: lengthens its lists, chains and values, and deepens its nesting.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::tokens::{Tokens, pick};

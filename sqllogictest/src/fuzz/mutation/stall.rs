@@ -4,7 +4,7 @@ use std::future::pending;
 
 use anyhow::{Context, Result};
 use mysql_async::prelude::Queryable;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rutile_tests::process::Playground;
 use tokio::time::{sleep, timeout};

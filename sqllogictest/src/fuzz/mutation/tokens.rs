@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Words that end a list item or follow a table name, and are therefore neither columns nor aliases.

@@ -1,6 +1,6 @@
 //! Wraps a statement in another: EXPLAIN, PREPARE, a view, a CTE, a subquery or INSERT … SELECT.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::tokens::Tokens;

@@ -4,7 +4,7 @@
 //! tenant <-- member <-- item <-- line --> product --> category
 //! ```
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::plans::skewed;

@@ -1,7 +1,7 @@
 //! Generates statements whose results do not depend on their plans. The mix is fixed, so that the share of
 //! cliffs can be compared between releases.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

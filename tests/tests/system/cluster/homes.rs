@@ -10,6 +10,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{ChangeUserOpts, Conn, Row};
 use rutile_tests::cluster::{Cluster, Role};
 use rutile_tests::process::{ServerProcess, connect};
+use rutile_tests::proxy::Proxy;
 use rutile_tests::tools;
 use rutile_tests::wait::{until_async, wait_until};
 use tokio::task::JoinHandle;
@@ -198,4 +199,26 @@ async fn equally_numbered_partitions_follow_their_clients() -> Result<()> {
         stop_client(client).await?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proxied_session_follows_the_home_of_its_database() -> Result<()> {
+    let cluster = start().await?;
+    let proxy = Proxy::start(&cluster.sql_addresses()[..1], &[])?;
+    query(&cluster, 0, "SET GLOBAL rutile_proxy_routing = home").await?;
+    let mut conn = connect(proxy.port(), "red").await?;
+    let last_id = Arc::new(AtomicU64::new(0));
+    for node in [1, 2] {
+        let client = start_client(&cluster, node, "red", &last_id).await?;
+        wait_for_home(&cluster, "red", node).await?;
+        let home = cluster.sql_addresses()[node];
+        // The proxy counts a session on its target as soon as a move begins, and a move can time out.
+        until_async("the idle session has moved", async || {
+            Ok(proxy.ready_nodes()?.contains(&(home.to_string(), 1))
+                && conn.query_first("SELECT @@port").await? == Some(home.port()))
+        })
+        .await?;
+        stop_client(client).await?;
+    }
+    proxy.check()
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rand::RngCore;
+use rand::Rng;
 use rutile_client::{Client, TxnOptions};
 use rutile_proto::key::KeyRange;
 use rutile_tests::cluster::Cluster;

@@ -68,6 +68,12 @@ fn dump(shell: &Shell, port: u16, databases: &str) -> Result<String> {
     shell.run(&format!("mysqldump --no-defaults -h127.0.0.1 -P{port} -uroot --skip-comments --hex-blob {databases} | sed 's/ AUTO_INCREMENT=[0-9]*//'"))
 }
 
+/// Returns the time in the summary of `rutile backup`.
+fn restored_time(summary: &str) -> Result<String> {
+    let time = summary.split_once(" as of ").and_then(|(_, rest)| rest.split_once(" UTC"));
+    Ok(time.context("no time")?.0.to_owned())
+}
+
 #[test]
 fn backup_restores_into_another_cluster() -> Result<()> {
     let shell = Shell::new()?;
@@ -81,23 +87,56 @@ fn backup_restores_into_another_cluster() -> Result<()> {
     let rutile = |command: &str, port: u16| {
         shell.run(&format!("rutile {command} {url} --server 127.0.0.1:{port} --encryption-password-file key"))
     };
-    rutile("backup", from)?;
+    sql(
+        from,
+        "CREATE EVENT shop.nightly ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM item;
+         SET GLOBAL time_zone = '+01:00', sql_mode = 'STRICT_TRANS_TABLES', rutile_binlog = ON, wait_timeout = 5000;
+         SET GLOBAL system_time_zone = 'Asia/Kathmandu', init_connect = 'DO ''a: b'', 1', character_set_server = latin1",
+    )?;
+    sql(to, "SET GLOBAL wait_timeout = 5000, net_read_timeout = 99, collation_server = 'utf8mb4_bin'")?;
+    let full = restored_time(&rutile("backup", from)?)?;
     sql(
         from,
         "USE shop; DELETE FROM item WHERE id % 3 = 0; ALTER TABLE sale TRUNCATE PARTITION p1; ALTER TABLE item ADD INDEX (made); DO SLEEP(4)",
     )?;
-    ensure!(!rutile("backup --incremental", from)?.contains("warning"));
-    expect_contains(
-        &shell.run(&format!("rutile backup verify {url} --encryption-password-file key"))?,
-        "is good",
-    )?;
+    let summary = rutile("backup --incremental", from)?;
+    ensure!(!summary.contains("warning"));
+    let incremental = restored_time(&summary)?;
+    let verified = shell.run(&format!("rutile backup verify {url} --encryption-password-file key"))?;
+    ensure!(
+        verified.contains("is good") && !verified.contains("SET GLOBAL") && !verified.contains("warning"),
+        "{verified}"
+    );
     expect_failure(
         shell.run(&format!("rutile backup verify {url} --encryption-password-file other")),
         "a different password",
     )?;
     expect_failure(shell.run(&format!("rutile backup verify {url}")), "is encrypted")?;
 
-    rutile("restore", to)?;
+    let listed = rutile("backup list", to)?;
+    for line in [
+        "everything, of another cluster, encrypted",
+        "database     shop  ",
+        &format!("full         {full} UTC"),
+        &format!("incremental  {incremental} UTC"),
+    ] {
+        expect_contains(&listed, line)?;
+    }
+    expect_failure(sql(to, &format!("BACKUP LIST '{url}'")), "is encrypted")?;
+
+    let restored = rutile("restore", to)?;
+    expect_contains(&restored, "ALTER EVENT `shop`.`nightly` ENABLE")?;
+    let statements: Vec<&str> = restored.lines().filter(|line| line.starts_with("SET GLOBAL")).collect();
+    ensure!(!restored.contains("wait_timeout"), "{restored}");
+    let settings = "SELECT @@time_zone, @@system_time_zone, @@sql_mode, @@rutile_binlog, @@init_connect,
+        @@character_set_server, @@collation_server, @@net_read_timeout";
+    ensure!(sql(to, "SELECT @@time_zone")? == "SYSTEM");
+    sql(to, &statements.concat())?;
+    ensure!(sql(to, settings)? == sql(from, settings)?, "{restored}");
+    let status = "SELECT status FROM information_schema.events WHERE event_schema = 'shop'";
+    ensure!(sql(to, &format!("{status}; DROP DATABASE shop"))? == "DISABLED");
+    let again = rutile("restore --database shop --keep-events-enabled", to)?;
+    ensure!(!again.contains("SET GLOBAL") && sql(to, status)? == "ENABLED", "{again}");
     ensure!(dump(&shell, from, "shop")? == dump(&shell, to, "shop")?);
     expect_contains(&sql(to, "SHOW GRANTS FOR clerk")?, "`shop`")?;
     sql(to, "USE shop; INSERT INTO item (name) VALUES ('new'); INSERT INTO sale (item) VALUES (1), (2)")?;
@@ -105,7 +144,9 @@ fn backup_restores_into_another_cluster() -> Result<()> {
     expect_failure(rutile("backup", to), "another cluster")?;
     expect_failure(rutile("restore --database none", to), "Unknown database")?;
 
-    rutile("restore --database shop --as shop2", to)?;
+    let printed =
+        rutile(&format!("restore 2>&1 --database shop --as shop2 --as-of '{incremental} UTC'"), to)?;
+    ensure!(restored_time(&printed)? == incremental && !printed.contains("Truncated"), "{printed}");
     expect_contains(&rutile("restore --table shop.note --as shop2.note_before", to)?, "is not restored")?;
     ensure!(
         sql(to, "DROP DATABASE shop; SELECT COUNT(*) FROM shop2.cheap")?
@@ -113,12 +154,25 @@ fn backup_restores_into_another_cluster() -> Result<()> {
     );
     ensure!(sql(to, "USE shop2; DELETE FROM item; SELECT COUNT(*) FROM note")? == "0");
 
+    // A backup of one database has the settings too.
+    let part = format!("file://{}", shell.path("part"));
+    sql(
+        from,
+        &format!(
+            "SET GLOBAL wait_timeout = 6000; CREATE DATABASE small;
+             BACKUP DATABASE small TO '{part}'"
+        ),
+    )?;
+    let restored = sql(to, &format!("RESTORE DATABASE small FROM '{part}'"))?;
+    expect_contains(&restored, "SET GLOBAL wait_timeout = 6000")?;
+
     // Overwrite all data of the full backup. Its layout varies, and a restore does not read superseded
     // blocks.
     shell.run("shred --exact --iterations=1 $(ls -d all/data/* | sed -n 1p)/*")?;
     expect_failure(rutile("restore", to), "is corrupt")?;
     expect_failure(sql(to, "USE shop"), "1049")?;
     shell.run("rm all/segments/*-full")?;
+    expect_contains(&rutile("backup list", to)?, "No time can be restored")?;
     expect_failure(rutile("restore", to), "is missing")
 }
 
@@ -157,6 +211,16 @@ fn continuous_backup_follows_schema_changes() -> Result<()> {
         db.ports.sql
     ))?;
     points.push((String::new(), "1,6,7,8,9,10"));
+    // The listed times are exact: both ends of the log can be restored.
+    let listed = run(&format!("BACKUP LIST '{url}'"))?;
+    let rows: Vec<Vec<&str>> = listed.lines().map(|line| line.split('\t').collect()).collect();
+    let kinds: Vec<&str> = rows.iter().map(|row| row[0]).collect();
+    ensure!(kinds == ["location", "database", "full", "log", "incremental"], "{listed}");
+    ensure!(rows[1][1] == "d" && rows[1][5] == "5 tables", "{listed}");
+    points.push((format!("AS OF TIMESTAMP '{}'", rows[3][3]), "1,6,7,8,9"));
+    let first = format!("RESTORE DATABASE d AS first FROM '{url}' AS OF TIMESTAMP '{}'", rows[3][2]);
+    expect_failure(run(&format!("{first} - INTERVAL 1000 MICROSECOND")), "does not include")?;
+    ensure!(run(&format!("{first}; TABLE first.truncated"))?.ends_with("\n2"));
     for (number, (as_of, expected)) in points.iter().enumerate() {
         run(&format!("RESTORE DATABASE d AS copy{number} FROM '{url}' {as_of}"))?;
         let values = run(&format!(

@@ -16,8 +16,10 @@ fn read(name: &str) -> Result<String> {
 #[test]
 fn compose_file_commands_are_valid() -> Result<()> {
     let compose = read("docker-compose.yml")?;
-    let commands: Vec<&str> =
+    let mut commands: Vec<&str> =
         compose.lines().filter_map(|line| line.trim().strip_prefix("command: ")).collect();
+    let proxy = commands.pop().filter(|command| command.starts_with("proxy ")).context("no proxy")?;
+    tools::run(Command::new(process::binary()?).args(proxy.split_whitespace()).arg("--help"))?;
     ensure!(
         commands.len() == 3 && commands.iter().all(|command| command.starts_with("start ")),
         "{commands:?}"

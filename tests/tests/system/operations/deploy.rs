@@ -14,6 +14,7 @@ fn kubernetes_manifests_are_valid() -> Result<()> {
     };
     expect_failure(validate("s/readinessProbe/readyProbe/"), "readyProbe")?;
     expect_contains(&validate("")?, "poddisruptionbudget")?;
+    shell.run(&format!("kubernetes-validate --strict {}", source("deploy/kubernetes-app.yaml").display()))?;
     let print = |value: &str, kind: &str| {
         let objects = "yaml.safe_load_all(open('all.yaml'))";
         shell.run(&format!(

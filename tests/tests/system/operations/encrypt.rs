@@ -106,3 +106,26 @@ async fn killed_playground_is_converted_and_needs_its_key() -> Result<()> {
     assert_eq!(run(&["recover", "--data-dir", &dir, "--dry-run", "--encryption-key", &key])?, "");
     Ok(())
 }
+
+/// Runs the guide's commands: its first block on one machine, and its second on each of two nodes.
+#[test]
+fn documented_rotation_gives_all_nodes_the_same_key() -> Result<()> {
+    let guide = std::fs::read_to_string(super::machines::source("docs/operations/encryption.md"))?;
+    let section = guide.split("\n## ").find(|section| section.starts_with("Rotate")).unwrap_or_default();
+    let commands = |block: &str| {
+        Vec::from_iter(block.lines().filter_map(|line| line.trim().strip_prefix("$ "))).join("\n")
+    };
+    let blocks = Vec::from_iter(section.split("```console").skip(1).map(commands));
+    let [once, on_every_node] = blocks.as_slice() else { anyhow::bail!("{blocks:?}") };
+    let shell = super::machines::Shell::new()?;
+    shell.run(&format!("rutile encrypt --generate-key old.key; {once}"))?;
+    for node in ["a", "b"] {
+        shell.run(&format!("mkdir {node}; cp -p old.key {node}/master.key; cat new.key >{node}/new.key"))?;
+        shell.run(&on_every_node.replace("/etc/rutile", node))?;
+        ensure!(
+            shell.run(&format!("cat new.key old.key | cmp - {node}/master.key; stat -c %a {node}/*"))?
+                == "600"
+        );
+    }
+    Ok(())
+}

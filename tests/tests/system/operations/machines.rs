@@ -12,7 +12,11 @@ use rutile_tests::wait::wait_until;
 use rutile_tests::{ports, process, tools};
 
 /// A temporary working directory for shell commands, with `rutile` on the PATH.
-pub struct Shell(tempfile::TempDir);
+pub struct Shell {
+    dir: tempfile::TempDir,
+    /// The `TZ` of the commands, unless it is that of the tests.
+    time_zone: Option<&'static str>,
+}
 
 /// A background command that is killed on drop.
 pub struct BackgroundCommand(pub Child);
@@ -26,11 +30,15 @@ impl Drop for BackgroundCommand {
 
 impl Shell {
     pub fn new() -> Result<Shell> {
-        Ok(Shell(tempfile::tempdir()?))
+        Ok(Shell { dir: tempfile::tempdir()?, time_zone: None })
+    }
+
+    pub fn in_time_zone(time_zone: &'static str) -> Result<Shell> {
+        Ok(Shell { time_zone: Some(time_zone), ..Shell::new()? })
     }
 
     pub fn dir(&self) -> &Path {
-        self.0.path()
+        self.dir.path()
     }
 
     pub fn path(&self, name: &str) -> String {
@@ -44,7 +52,8 @@ impl Shell {
         command.args(["-eo", "pipefail", "-c", line]).current_dir(self.dir()).stdin(Stdio::null());
         command
             .env("PATH", format!("{}:{}:/usr/sbin", bin_dirs.join(":"), std::env::var("PATH")?))
-            .env("NO_PROXY", "127.0.0.1,localhost");
+            .env("NO_PROXY", "127.0.0.1,localhost")
+            .envs(self.time_zone.map(|zone| ("TZ", zone)));
         Ok(command)
     }
 

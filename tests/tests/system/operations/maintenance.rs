@@ -9,6 +9,7 @@ use rutile_proto::release::Release;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
+use rutile_tests::process::ServerProcess;
 use rutile_tests::wait::wait_until;
 
 use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, load_shop, source, sql, start};
@@ -47,6 +48,16 @@ async fn rolling_restart_causes_no_errors_and_loses_no_locks() -> Result<()> {
     Ok(())
 }
 
+/// Starts a PD member that the others must reject. It exits, unless they answer too late for the check at its
+/// start. Then they reject each of its connections.
+fn expect_rejection(member: &mut ServerProcess) -> Result<()> {
+    if member.restart().is_ok() {
+        wait_until("the member is rejected", || Ok(member.log().contains("rejected this member")))?;
+        member.kill();
+    }
+    Ok(())
+}
+
 /// Replaces a lost machine's PD member with an empty one.
 fn replace_pd_member(cluster: &mut TlsCluster, n: usize) -> Result<()> {
     cluster.shell.run(&format!("rm -rf pd{n}"))?;
@@ -62,7 +73,8 @@ fn all_pd_members_can_be_replaced_in_turn() -> Result<()> {
     for n in 0..3 {
         cluster.pd[n].kill();
         cluster.shell.run(&format!("rm -rf pd{n}"))?;
-        ensure!(cluster.pd[n].restart().is_err(), "a member comes back without its votes");
+        expect_rejection(&mut cluster.pd[n])?;
+        expect_contains(&cluster.pd[n].log(), "a member that lost its directory cannot come back")?;
         // The replacement uses another address.
         let [old, ..] = cluster.other_ports[n];
         let [new] = ports::free()?;
@@ -96,10 +108,8 @@ fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
             "USE shop; ADMIN CHECK TABLE item, note, sale; DELETE FROM item LIMIT 100; SELECT COUNT(*) FROM item"
         )? == "2000"
     );
-    ensure!(
-        cluster.pd[1].restart().is_err() && cluster.kv[1].restart().is_err(),
-        "abandoned members must not rejoin"
-    );
+    expect_rejection(&mut cluster.pd[1])?;
+    ensure!(cluster.kv[1].restart().is_err(), "an abandoned store must not rejoin");
     for n in 1..3 {
         replace_pd_member(&mut cluster, n)?;
         cluster.shell.run(&format!("rm -rf kv{n}"))?;

@@ -197,6 +197,9 @@ fn wait_for_started_processes(shell: &mut Shell, script: &str) -> Result<()> {
         shell.wait_for(&format!("rutile ctl --certs certs --pd {PD} nodes | grep -q '{host}:2379.*Up'"))?;
         shell.wait_for(&format!("mysql -h {host} -P 4000 -u root -psecret -e 'SELECT 1'"))?;
     }
+    if script.contains("rutile proxy ") {
+        shell.wait_for("grep -q 'the proxy is ready' proxy.log")?;
+    }
     if script.contains("rutile sql ") {
         shell.wait_for(&format!("mysql -h {host} -P 4000 -u root -e 'SELECT 1'"))?;
     }

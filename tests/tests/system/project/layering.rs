@@ -12,6 +12,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("proto", ""),
     ("common/health", "proto"),
     ("common/net", "base health proto"),
+    ("proxy", "net"),
     ("pd", "base encryption health net proto"),
     ("sql/spatial", ""),
     ("kv/client-error", ""),
@@ -58,7 +59,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "sql/server",
         "auth backup base binlog catalog client cluster engine error executor expr health monitor net \
-         parser planner proto statistics types",
+         parser planner proto proxy statistics types",
     ),
     (
         "console",
@@ -70,7 +71,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "rutile",
         "backup base catalog client cluster console encryption engine health import kv-engine \
-         kv-raftstore kv-server kv-txn migrate net parser pd proto schema server transfer",
+         kv-raftstore kv-server kv-txn migrate net parser pd proto proxy schema server transfer",
     ),
 ];
 

@@ -154,3 +154,40 @@ async fn ddl_survives_store_outage() -> Result<()> {
     conn.query_drop("ADMIN CHECK TABLE t; SET lock_wait_timeout = 30").await?;
     wait_until(&mut conn, "SELECT COUNT(*) FROM kept", 1).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn busy_rows_of_a_small_table_do_not_starve_its_backfill() -> Result<()> {
+    let db = rutile_tests::process::Playground::start()?;
+    let connect = || rutile_tests::process::connect(db.ports.sql, "test");
+    let mut conn = connect().await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, n BIGINT)").await?;
+    let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let mut writers = Vec::new();
+    for id in 0..3 {
+        conn.query_drop(format!("INSERT INTO t VALUES ({id}, {id} << 32)")).await?;
+        // With two writers, a row is nearly always locked by one of them.
+        for _ in 0..2 {
+            let mut writer = connect().await?;
+            let stop = std::sync::Arc::clone(&stop);
+            let update = format!("BEGIN; UPDATE t SET n = n + 1 WHERE id = {id}; DO SLEEP(0.01); COMMIT");
+            writers.push(tokio::spawn(async move {
+                let mut commits: u64 = 0;
+                while !stop.load(std::sync::atomic::Ordering::Relaxed) {
+                    writer.query_drop(update.as_str()).await?;
+                    commits += 1;
+                }
+                anyhow::Ok(commits)
+            }));
+        }
+    }
+    conn.query_drop("ALTER TABLE t ADD INDEX k (n)").await?;
+    conn.query_drop("ALTER TABLE t ADD UNIQUE u (n)").await?;
+    stop.store(true, std::sync::atomic::Ordering::Relaxed);
+    let mut commits = 0;
+    for writer in writers {
+        commits += writer.await??;
+    }
+    let increments: Option<u64> = conn.query_first("SELECT SUM(n - (id << 32)) FROM t").await?;
+    ensure!(increments == Some(commits), "{increments:?} increments after {commits} commits");
+    Ok(conn.query_drop("ADMIN CHECK TABLE t").await?)
+}

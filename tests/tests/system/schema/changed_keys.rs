@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_client::{Client, LockOptions, ScanOptions, TxnOptions};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;

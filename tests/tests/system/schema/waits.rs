@@ -1,7 +1,6 @@
 //! Metadata lock waits of DDL jobs, and cancellation and timeouts while they wait.
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
 use super::jobs::wait_for_running_job;
 use super::unique::begin;
@@ -119,7 +118,6 @@ async fn truncate_waits_again_after_its_server_has_stalled() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = create_two_tables(&db).await?;
     let second = SqlServer::start(&db)?;
-    let pid = Pid::from_raw(second.pid() as i32);
     let mut holder = begin(&db, USE).await?;
     let mut truncator = rutile_tests::process::connect(second.port, "").await?;
     let truncation = tokio::spawn(async move { truncator.query_drop("TRUNCATE s.t").await });
@@ -127,10 +125,10 @@ async fn truncate_waits_again_after_its_server_has_stalled() -> Result<()> {
     let waiting = "SELECT COUNT(*) FROM performance_schema.metadata_locks WHERE lock_status = 'PENDING'";
     wait_until(&mut observer, waiting, 1).await?;
 
-    kill(pid, Signal::SIGSTOP)?;
+    second.signal(Signal::SIGSTOP)?;
     holder.query_drop("COMMIT").await?;
     let mut writer = begin(&db, "INSERT INTO s.t (id) VALUES (77)").await?;
-    kill(pid, Signal::SIGCONT)?;
+    second.signal(Signal::SIGCONT)?;
 
     wait_until(&mut observer, waiting, 1).await?;
     wait_until(&mut writer, "SELECT COUNT(*) FROM s.t", 2).await?;
@@ -164,11 +162,10 @@ async fn stalled_transaction_reads_no_new_rows_with_an_old_definition() -> Resul
         readers.push((reader, format!("SELECT @e := e FROM {table} {locking}"), fails));
     }
 
-    let pid = Pid::from_raw(second.pid() as i32);
-    kill(pid, Signal::SIGSTOP)?;
+    second.signal(Signal::SIGSTOP)?;
     conn.query_drop("ALTER TABLE t MODIFY e ENUM('a', 'b')").await?;
     conn.query_drop("INSERT INTO t VALUES ('b')").await?;
-    kill(pid, Signal::SIGCONT)?;
+    second.signal(Signal::SIGCONT)?;
 
     for (mut reader, query, fails) in readers {
         let result = reader.query::<String, _>(&query).await;
@@ -219,10 +216,9 @@ async fn stalled_query_fails_if_its_table_is_purged() -> Result<()> {
         results.push(result);
     }
 
-    let pid = Pid::from_raw(second.pid() as i32);
-    kill(pid, Signal::SIGSTOP)?;
+    second.signal(Signal::SIGSTOP)?;
     conn.query_drop("DROP TABLE dropped; DROP TABLE purged; TRUNCATE truncated").await?;
-    kill(pid, Signal::SIGCONT)?;
+    second.signal(Signal::SIGCONT)?;
     conn.query_drop("PURGE TABLE purged; PURGE TABLE truncated").await?;
 
     for (mut result, (table, _, _, fails)) in results.into_iter().zip(cases) {
@@ -259,11 +255,10 @@ async fn stalled_statement_reads_no_new_rows_with_an_old_definition() -> Result<
     }
     wait_until(&mut conn, "SELECT COUNT(*) FROM performance_schema.data_lock_waits", 2).await?;
 
-    let pid = Pid::from_raw(second.pid() as i32);
-    kill(pid, Signal::SIGSTOP)?;
+    second.signal(Signal::SIGSTOP)?;
     conn.query_drop("ALTER TABLE t MODIFY e ENUM('a', 'b'); INSERT INTO t VALUES (1, 'b')").await?;
     holder.query_drop("COMMIT").await?;
-    kill(pid, Signal::SIGCONT)?;
+    second.signal(Signal::SIGCONT)?;
 
     // The autocommit statement runs again.
     ensure!(readers.remove(0).await?? == ["b"]);

@@ -1,5 +1,7 @@
 //! The records that explain slow statements, on three nodes: each is made on one node and read on another.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, OptsBuilder};
@@ -45,6 +47,7 @@ async fn slow_statements_explain_themselves() -> Result<()> {
     check_operator_rows_of_dml(&mut first, &mut reader).await.context("DML")?;
     check_lock_waits([&mut first, &mut second], &mut reader, &mut watcher).await.context("lock waits")?;
     check_schema_wait([&mut first, &mut second], &mut reader).await.context("schema wait")?;
+    check_withdrawn_schema_wait([&mut first, &mut second], &mut reader).await.context("withdrawal")?;
     check_regression(&cluster, &mut second, &mut reader).await.context("regression")?;
     check_hot_keys(&mut first, &mut reader).await.context("hot keys")?;
     check_history([&mut first, &mut second], &mut reader).await.context("history")?;
@@ -227,6 +230,29 @@ async fn check_schema_wait([holder, changer]: [&mut Conn; 2], reader: &mut Conn)
     let (changed, observed) = tokio::join!(change, observe);
     changed?;
     observed
+}
+
+/// A rebuild withdraws its first attempt after a second, and then waits for the same transaction.
+async fn check_withdrawn_schema_wait([holder, changer]: [&mut Conn; 2], reader: &mut Conn) -> Result<()> {
+    holder.query_drop("CREATE TABLE rebuilt (id INT PRIMARY KEY, a INT)").await?;
+    holder.query_drop("BEGIN; SELECT * FROM rebuilt").await?;
+    let is_listed = async |reader: &mut Conn| -> Result<bool> {
+        let sql = "SELECT 1 FROM performance_schema.metadata_locks \
+            WHERE object_name = 'rebuilt' AND lock_type = 'EXCLUSIVE' AND lock_status = 'PENDING'";
+        Ok(reader.query_first::<u8, _>(sql).await?.is_some())
+    };
+    let observe = async {
+        until_async("the change is listed", async || is_listed(reader).await).await?;
+        let start = Instant::now();
+        while start.elapsed() < Duration::from_millis(1500) {
+            // A warning names a server that has not answered.
+            ensure!(is_listed(reader).await? || reader.get_warnings() > 0, "the change is no longer listed");
+        }
+        holder.query_drop("ROLLBACK").await?;
+        Ok(())
+    };
+    let change = async { Ok(changer.query_drop("ALTER TABLE rebuilt ADD KEY (a)").await?) };
+    tokio::try_join!(change, observe).map(drop)
 }
 
 /// A binding stands in for whatever has changed the plan. The advised binding replaces it.

@@ -558,7 +558,7 @@ async fn explain_output_counts_against_the_quota() -> Result<()> {
 /// lost their metadata locks, and fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn server_recovers_after_schema_lease_expires() -> Result<()> {
-    use nix::sys::signal::{Signal, kill};
+    use nix::sys::signal::Signal;
     let mut db = Playground::start()?;
     let server = SqlServer::start(&db)?;
     let mut conn = rutile_tests::process::connect(server.port, "").await?;
@@ -570,12 +570,11 @@ async fn server_recovers_after_schema_lease_expires() -> Result<()> {
     let mut stale = rutile_tests::process::connect(server.port, "").await?;
     stale.query_drop("BEGIN").await?;
     stale.query_drop("INSERT INTO b.changed VALUES (1)").await?;
-    let pid = nix::unistd::Pid::from_raw(server.pid() as i32);
-    kill(pid, Signal::SIGSTOP)?;
+    server.signal(Signal::SIGSTOP)?;
     // DDL waits only for the paused server's lease to expire.
     let mut other = db.connect("").await?;
     other.query_drop("ALTER TABLE b.changed ADD INDEX (a)").await?;
-    kill(pid, Signal::SIGCONT)?;
+    server.signal(Signal::SIGCONT)?;
     ensure!(error_code(&mut conn, "COMMIT").await? == LOCK_LOST);
     ensure!(error_code(&mut stale, "COMMIT").await? == LOCK_LOST);
     ensure!(error_code(&mut stale, "INSERT INTO b.changed VALUES (2)").await? == 0);

@@ -5,9 +5,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::{FromRow, Queryable};
 use mysql_async::{BinlogStreamRequest, Conn, Opts, OptsBuilder};
-use nix::sys::signal::{Signal, kill};
-use nix::sys::wait::{WaitPidFlag, waitpid};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use rutile_tests::process::{Playground, SqlServer, connect};
 use rutile_tests::wait::until_async;
 
@@ -45,15 +43,12 @@ async fn sessions_of_all_servers_are_visible_on_each() -> Result<()> {
     replica_has_one_dump(&mut admin, db.ports.sql, second.port).await?;
 
     let mut remote = connect(second.port, "").await?;
-    let pid = Pid::from_raw(second.pid() as i32);
-    kill(pid, Signal::SIGSTOP)?;
-    // The threads of a process stop some time after the signal is sent.
-    waitpid(pid, Some(WaitPidFlag::WUNTRACED))?;
+    second.signal(Signal::SIGSTOP)?;
     let query =
         "SELECT id FROM information_schema.processlist JOIN performance_schema.threads ON id = thread_id";
     let ids: Vec<u32> = admin.query(query).await?;
     let warnings: Vec<(String, u16, String)> = admin.query("SHOW WARNINGS").await?;
-    kill(pid, Signal::SIGCONT)?;
+    second.signal(Signal::SIGCONT)?;
     ensure!(ids.contains(&admin.id()) && !ids.contains(&remote.id()), "{ids:?}");
     ensure!(matches!(&warnings[..], [(_, UNREACHABLE, _)]), "{warnings:?}");
     until_async("the server is back", async || Ok(listed(&mut admin).await?.contains(&remote.id()))).await?;

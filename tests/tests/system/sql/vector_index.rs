@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::*;
 use mysql_async::{Conn, Row};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{self, Playground, SqlServer};
 use rutile_tests::wait;

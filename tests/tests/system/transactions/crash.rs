@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::*;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
 use tokio::task::JoinHandle;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, SqlServer, connect};
 

@@ -171,10 +171,11 @@ async fn dropped_table_data_remains_until_safe_point_passes() -> Result<()> {
 
     // Only the transaction that has changed it cannot be undone.
     writer.query_drop("SET GLOBAL rutile_history_retention = 3600").await?;
-    let listed: Vec<(u64, String, u64, u64, u64)> = writer.query("SHOW TRANSACTIONS FOR TABLE g.d").await?;
+    let id_of = |row: mysql_async::Row| row.get(0).unwrap_or_default();
+    let listed: Vec<u64> = writer.query_map("SHOW TRANSACTIONS FOR TABLE g.d", id_of).await?;
     ensure!(listed.len() == 2, "{listed:?}");
-    writer.query_drop(format!("FLASHBACK TRANSACTION {}", listed[0].0)).await?;
-    let refused = writer.query_drop(format!("FLASHBACK TRANSACTION {}", listed[1].0)).await;
+    writer.query_drop(format!("FLASHBACK TRANSACTION {}", listed[0])).await?;
+    let refused = writer.query_drop(format!("FLASHBACK TRANSACTION {}", listed[1])).await;
     ensure!(format!("{refused:?}").contains("not completely known"), "{refused:?}");
     drop((reader, writer));
     db.stop()

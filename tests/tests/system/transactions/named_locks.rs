@@ -3,8 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::process::{Playground, SqlServer, connect};
 use rutile_tests::wait::until_async;
@@ -83,10 +82,9 @@ async fn stalled_server_loses_its_named_locks_and_their_sessions() -> Result<()>
     let (_killed, result) = killed.await?;
     ensure!(result?.is_none());
 
-    let pid = Pid::from_raw(i32::try_from(server.pid())?);
-    kill(pid, Signal::SIGSTOP)?;
+    server.signal(Signal::SIGSTOP)?;
     let granted = value(&mut other, "GET_LOCK('job', 100)").await;
-    kill(pid, Signal::SIGCONT)?;
+    server.signal(Signal::SIGCONT)?;
     ensure!(granted? == Some(1));
     ensure!(holder.query_drop("SELECT 1").await.is_err(), "the former holder is still connected");
     ensure!(value(&mut bystander, "GET_LOCK('job', 0)").await? == Some(0));
@@ -112,12 +110,11 @@ async fn former_holder_changes_no_schema() -> Result<()> {
     });
     until_async("the migration runs", async || Ok(value(&mut other, TABLES).await? > Some(2))).await?;
 
-    let pid = Pid::from_raw(i32::try_from(server.pid())?);
-    kill(pid, Signal::SIGSTOP)?;
+    server.signal(Signal::SIGSTOP)?;
     // A server's own schema change brings its view of the schema up to date.
     let takeover = other.query_drop("DO GET_LOCK('migration', 100); CREATE DATABASE earlier").await;
     let before = value(&mut other, TABLES).await;
-    kill(pid, Signal::SIGCONT)?;
+    server.signal(Signal::SIGCONT)?;
     takeover?;
     migration.await?;
     other.query_drop("CREATE DATABASE later").await?;

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_tests::process::Playground;
 use rutile_tests::wait::until_async;
 

@@ -58,7 +58,7 @@ impl Cursor {
 /// An *index* counts the entries in key order, and a *slot* in the order of arrival.
 struct Leaf<V> {
     /// A copy of the first key, which saves the search for a leaf two cache misses per step.
-    first: SmallVec<[u8; 48]>,
+    first: SmallVec<u8, 48>,
     /// The concatenated keys, and the end of each, by slot.
     keys: Vec<u8>,
     ends: Vec<u32>,
@@ -160,7 +160,7 @@ impl<V> Leaf<V> {
         self.ends.push(self.keys.len() as u32);
         self.values.push(value);
         if index == 0 {
-            self.first = SmallVec::from_slice(key);
+            self.first = SmallVec::from(key);
         }
     }
 
@@ -406,7 +406,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

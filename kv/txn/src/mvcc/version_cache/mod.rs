@@ -70,7 +70,7 @@ const DELETED_KEYS_MAX: usize = 512;
 const KEY_SPACE_END: [u8; 16] = [0xff; 16];
 
 /// An encoded key. Row keys with an integer handle fit inline.
-type CacheKey = SmallVec<[u8; 32]>;
+type CacheKey = SmallVec<u8, 32>;
 
 #[derive(Debug, Default)]
 enum CachedValue {
@@ -768,7 +768,7 @@ impl RecordObserver for VersionCache {
             state.changes.reserve(state.last_change_count.min(new_keys_max()));
         }
         state.changes.push((
-            CacheKey::from_slice(key),
+            CacheKey::from(key),
             change.unwrap_or(CacheChange::Unknown),
             state.entries.cursor(),
         ));

@@ -437,7 +437,8 @@ fn in_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option
         let set: ahash::AHashSet<i64> =
             set.collect::<Option<Vec<_>>>()?.into_iter().filter_map(|v| v.try_into().ok()).collect();
         column.values().iter().map(|v| set.contains(v)).collect()
-    } else if let Some(column) = ByteArrayView::new(array) {
+    } else {
+        let column = ByteArrayView::new(array)?;
         let collation = scope.collation();
         let set: ahash::AHashSet<Vec<u8>> =
             list.iter().map(|v| v.as_bytes().map(|b| collation.sort_key(b))).collect::<Option<_>>()?;
@@ -457,8 +458,6 @@ fn in_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option
             hit
         };
         (0..rows).map(|row| contains(column.get(row))).collect()
-    } else {
-        return None;
     };
     let column_nulls = array.nulls();
     let values = hits.iter().enumerate().map(|(row, hit)| {

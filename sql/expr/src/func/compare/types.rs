@@ -150,11 +150,10 @@ fn date_constant(
     });
     let value = if is_constant { expr.clone().fold(ctx, true) } else { return Ok(expr) };
     let Expr::Literal { value, .. } = &value else { return Ok(expr) };
-    let rules = if on_invalid == OnInvalidDate::Fail {
-        DateRules::from_sql_mode(ctx.sql_mode)
-    } else {
-        DateRules::fuzzy()
-    };
+    let mut rules = DateRules::from_sql_mode(ctx.sql_mode);
+    if on_invalid == OnInvalidDate::Zero {
+        rules = DateRules { allow_invalid: rules.allow_invalid, ..DateRules::fuzzy() };
+    }
     let Some(text) = value.as_str().filter(|text| parse_datetime(text, rules).is_none()) else {
         return Ok(expr);
     };

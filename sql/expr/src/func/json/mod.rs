@@ -77,6 +77,8 @@ pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(strict("json_pretty", pretty), 1, 1, &[Arg::Any], ret_text),
     FunctionEntry::fixed(strict("json_storage_size", storage_size), 1, 1, &[Arg::Any], ret::int),
     FunctionEntry::fixed(strict("json_storage_free", storage_free), 1, 1, &[Arg::Any], ret::int),
+    FunctionEntry::fixed(strict("rutile_to_typed_json", to_typed), 1, 1, &[Arg::Any], ret_text),
+    FunctionEntry::fixed(strict("rutile_from_typed_json", from_typed), 1, 1, &[Arg::Any], ret_json),
     FunctionEntry::fixed(strict("json_key", sort_key), 1, 1, &[Arg::Any], ret_key),
     FunctionEntry::fixed(strict("to_json", to_json), 1, 1, &[Arg::Any], ret_json),
 ];
@@ -251,6 +253,17 @@ fn quote(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return document(scope, args, 0).map(|_| Datum::Null);
     }
     Ok(Datum::String(json::quoted(text(&args[0]))))
+}
+
+fn to_typed(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(Datum::String(json::typed::to_text(&document_tree(scope, args, 0)?)))
+}
+
+fn from_typed(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    match &args[0] {
+        Datum::String(text) => to_datum(&json::typed::from_text(text)?),
+        _ => Err(Error::InvalidJsonType { argument: 1, function: scope.call.func.name }),
+    }
 }
 
 fn type_name(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -204,7 +204,7 @@ fn convert_value(scope: &CallContext<'_>, value: &Json) -> Option<Datum> {
 fn temporal(ctx: &EvalContext, value: &Json, to: &FieldType) -> Option<Datum> {
     let (value, from) = match value {
         Json::Date(value) => (Datum::Time(*value), FieldType::date()),
-        Json::DateTime(value) => (Datum::Time(*value), FieldType::datetime(6)),
+        Json::DateTime(value) | Json::Timestamp(value) => (Datum::Time(*value), FieldType::datetime(6)),
         Json::Time(value) => (Datum::Duration(*value), FieldType::time(6)),
         Json::String(text) => {
             let is_date = parse::parse_datetime(text, DateRules::from_sql_mode(ctx.sql_mode))

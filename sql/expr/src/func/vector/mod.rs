@@ -203,7 +203,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_base::clock::now_ms;
 use rutile_health::checks;
 use rutile_tests::cluster::{Cluster, ClusterSpec, Role, sql};

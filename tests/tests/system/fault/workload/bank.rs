@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rutile_tests::cluster::sql::{FailoverClient, StatementFailure};
 
 use super::{Table, WorkloadClient, WorkloadContext, query_with_retry};

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rutile_tests::cluster::sql::StatementFailure;
 
 use super::{Table, WorkloadClient, WorkloadContext, query_with_retry};

@@ -1,7 +1,7 @@
 //! Foreign key workload: clients add and delete parents, and add children to them. No child may outlive its
 //! parent.
 
-use rand::Rng;
+use rand::RngExt;
 use rutile_tests::cluster::sql::StatementFailure;
 
 use super::{Table, WorkloadClient, WorkloadContext, query_with_retry};

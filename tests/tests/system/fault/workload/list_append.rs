@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rutile_tests::cluster::sql::{FailoverClient, StatementFailure};
 
 use super::list_history::{self, List, Op, Outcome, Txn, TxnKind};

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rutile_client::Client;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::cluster::sql::{self, FailoverClient, StatementFailure};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rutile_client::{Error, RawOptions, TxnMode, TxnOptions};
 use rutile_linear::{NEVER, OPS_MAX, Op, OpKind, is_linearizable};
 use rutile_proto::ids::Timestamp;

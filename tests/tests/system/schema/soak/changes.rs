@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rutile_tests::session::StatementFailure;
@@ -140,7 +140,7 @@ fn choose(create_table: &str, table: usize, rng: &mut StdRng) -> String {
         _ => {}
     }
     let count = if rng.random_bool(0.3) { 2 } else { 1 };
-    let chosen: Vec<&str> = features.choose_multiple(rng, count).map(|feature| clause(feature)).collect();
+    let chosen: Vec<&str> = features.sample(rng, count).map(|feature| clause(feature)).collect();
     // The same column cannot be changed twice.
     if chosen.iter().filter(|clause| clause.contains(" s VARCHAR")).count() > 1 {
         return String::new();

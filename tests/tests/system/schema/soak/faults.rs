@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use nix::sys::signal::Signal;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::process::ServerProcess;
@@ -82,6 +82,26 @@ impl SoakNemesis {
 
     /// Injects faults until the DDL phase ends. Returns the fully recovered cluster.
     pub fn run(mut self) -> Result<Cluster> {
+        if let Err(error) = self.inject_faults() {
+            return Err(error.context(self.describe_exits()));
+        }
+        self.check_for_panics();
+        Ok(self.cluster)
+    }
+
+    /// Keeps the cluster's files, and returns the last errors of the processes that have ended by themselves.
+    fn describe_exits(&mut self) -> String {
+        let mut lines = vec![format!("logs and data are kept in {}", self.cluster.keep().display())];
+        for process in self.cluster.pds.iter().chain(&self.cluster.stores).chain(&self.cluster.sql) {
+            if let Some(exit) = process.unexpected_exit() {
+                lines.push(exit);
+                lines.extend(process.error_log_lines().into_iter().rev().take(5));
+            }
+        }
+        lines.join("\n")
+    }
+
+    fn inject_faults(&mut self) -> Result<()> {
         let mut next = Instant::now() + Duration::from_secs(3);
         while self.soak.should_run_ddl() {
             std::thread::sleep(TICK);
@@ -94,9 +114,7 @@ impl SoakNemesis {
             self.heal(Instant::now())?;
             self.poll_readiness();
         }
-        self.heal(Instant::now() + Duration::from_secs(3600))?;
-        self.check_for_panics();
-        Ok(self.cluster)
+        self.heal(Instant::now() + Duration::from_secs(3600))
     }
 
     fn inject_fault(&mut self) -> Result<()> {

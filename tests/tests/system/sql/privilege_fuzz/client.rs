@@ -108,7 +108,7 @@ impl Client {
                     statement
                 }
             };
-            response.add_columns(statement.columns());
+            response.add_columns(&statement.columns());
             response.add_results(self.conn.exec_iter(statement, ()).await?).await
         };
         let outcome = execution.await;
