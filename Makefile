@@ -137,7 +137,7 @@ SYSTEM_TEST := $(RELEASE_TEST) -p rutile-tests --test system
 FAULT_SETTINGS := FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 \
 	PAUSE_SECONDS_MAX=10 STALL_SECONDS=70
 
-soak: $(SOAK_PARTS) ## Run the randomized tests for hours. docs/testing.md lists the parts and the options.
+soak: $(SOAK_PARTS) ## Run the randomized tests for hours. docs/internals/testing.md lists the parts and the options.
 
 $(SOAK_PARTS): export TEST_TIMEOUT_SECONDS ?= 18000
 $(SOAK_PARTS): setup

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the workloads of docs/operations/sizing.md on nodes with little memory. Fails if a result is wrong, or if a node
+# Runs the workloads of docs/operating/sizing.md on nodes with little memory. Fails if a result is wrong, or if a node
 # reaches 90 % of its memory limit.
 #
 #   large.sh [--full] [transaction] [rows] [tables] [queue]

@@ -14,7 +14,7 @@ tests:
           - exp_labels: { check: disk-stalled, severity: critical }
             exp_annotations:
               summary: "The check disk-stalled finds a problem: run rutile doctor."
-              runbook: "docs/operations/runbooks.md#disk-stalled"
+              runbook: "docs/operating/runbooks.md#disk-stalled"
   - name: a stopped replication job is critical, and a lasting lag is a warning
     interval: 1m
     input_series:
@@ -27,7 +27,7 @@ tests:
           - exp_labels: { check: replication-stopped, severity: critical }
             exp_annotations:
               summary: "The check replication-stopped finds a problem: run rutile doctor."
-              runbook: "docs/operations/runbooks.md#replication-stopped"
+              runbook: "docs/operating/runbooks.md#replication-stopped"
       - { eval_time: 5m, alertname: RutileReplicationLags, exp_alerts: [] }
       - eval_time: 12m
         alertname: RutileReplicationLags
@@ -35,7 +35,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "A migration, a standby or the way back stays more than 10 seconds behind."
-              runbook: "docs/operations/runbooks.md#replication-behind"
+              runbook: "docs/operating/runbooks.md#replication-behind"
   - name: a way back that lags is a warning
     interval: 1m
     input_series:
@@ -47,7 +47,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "A migration, a standby or the way back stays more than 10 seconds behind."
-              runbook: "docs/operations/runbooks.md#replication-behind"
+              runbook: "docs/operating/runbooks.md#replication-behind"
   - name: PD's view alerts only once no SQL server runs
     interval: 1m
     input_series:
@@ -61,4 +61,4 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: "A store is disconnected or down: see rutile ctl stores."
-              runbook: "docs/operations/runbooks.md#unreachable"
+              runbook: "docs/operating/runbooks.md#unreachable"

@@ -9,28 +9,28 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The check {{ $labels.check }} finds a problem: run rutile doctor."
-          runbook: "docs/operations/runbooks.md#{{ $labels.check }}"
+          runbook: "docs/operating/runbooks.md#{{ $labels.check }}"
       - alert: RutileWarning
         expr: max by (check) (rutile_health_findings{severity="warning"}) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "The check {{ $labels.check }} gives a warning: run rutile doctor."
-          runbook: "docs/operations/runbooks.md#{{ $labels.check }}"
+          runbook: "docs/operating/runbooks.md#{{ $labels.check }}"
       - alert: RutileHealthUnknown
         expr: min(rutile_health_survey_age_seconds) > 120
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "No SQL server completes its health checks: run rutile doctor."
-          runbook: "docs/operations/runbooks.md#unavailable"
+          runbook: "docs/operating/runbooks.md#unavailable"
       - alert: RutileProcessDown
         expr: up{job="rutile"} == 0
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} is down. Restart the process."
-          runbook: "docs/operations/runbooks.md#unreachable"
+          runbook: "docs/operating/runbooks.md#unreachable"
   # Rates, and limits that depend on the application.
   - name: rutile-rates
     rules:
@@ -40,21 +40,21 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A transaction committed below a resolved timestamp on {{ $labels.instance }}: see its log."
-          runbook: "docs/operations/monitoring.md#late-commits"
+          runbook: "docs/operating/monitoring.md#late-commits"
       - alert: RutileStatementsFail
         expr: sum(rate(rutile_sql_errors_total[5m])) > 0.05 * sum(rate(rutile_sql_questions[5m]))
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "More than 5% of statements are failing: see Statements in the console."
-          runbook: "docs/operations/monitoring.md#statement-statistics"
+          runbook: "docs/operating/monitoring.md#statement-statistics"
       - alert: RutileBinlogLarge
         expr: max(rutile_sql_binlog_size_bytes) > 100 * 1024 * 1024 * 1024
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "The binary log exceeds 100 GiB: shorten its retention or run PURGE BINARY LOGS."
-          runbook: "docs/change-data-capture.md#retention-and-monitoring"
+          runbook: "docs/guides/change-data-capture.md#retention-and-monitoring"
       # A job that has stopped, or lags by more than a minute, is a RutileProblem.
       - alert: RutileReplicationLags
         expr: max(rutile_sql_replica_lag_seconds) > 10 or max(rutile_health_way_back_lag_seconds) > 10
@@ -62,7 +62,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A migration, a standby or the way back stays more than 10 seconds behind."
-          runbook: "docs/operations/runbooks.md#replication-behind"
+          runbook: "docs/operating/runbooks.md#replication-behind"
   # PD's view, for as long as no SQL server runs the health checks.
   - name: rutile-without-sql
     rules:
@@ -72,21 +72,21 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "PD has no leader and the cluster is unavailable. Restart the PD members that are down."
-          runbook: "docs/operations/runbooks.md#no-quorum"
+          runbook: "docs/operating/runbooks.md#no-quorum"
       - alert: RutileStoreDown
         expr: sum(rutile_pd_store_states{state=~"Disconnected|Down"}) > 0 unless on () rutile_health_survey_age_seconds
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "A store is disconnected or down: see rutile ctl stores."
-          runbook: "docs/operations/runbooks.md#unreachable"
+          runbook: "docs/operating/runbooks.md#unreachable"
       - alert: RutileReplicasMissing
         expr: max(rutile_pd_regions_lacking_replicas) > 0 unless on () rutile_health_survey_age_seconds
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} regions are under-replicated. Do not stop any store."
-          runbook: "docs/operations/runbooks.md#replicas-missing"
+          runbook: "docs/operating/runbooks.md#replicas-missing"
       - alert: RutileDiskFilling
         expr: >-
           rutile_pd_store_bytes{kind="available"} / ignoring (kind) rutile_pd_store_bytes{kind="capacity"} < 0.15
@@ -95,4 +95,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.store }} is low on disk space. Add a store or free up space."
-          runbook: "docs/operations/runbooks.md#disk-filling"
+          runbook: "docs/operating/runbooks.md#disk-filling"

@@ -19,7 +19,7 @@ kind: ConfigMap
 metadata: { name: node, namespace: rutile }
 data:
   rutile.toml: |
-    # See docs/configuration.md. A change applies after `kubectl -n rutile rollout restart statefulset node`.
+    # See docs/reference/configuration.md. A change applies after `kubectl -n rutile rollout restart statefulset node`.
     [sql]
     # These and the preStop delay must leave 20 seconds of terminationGracePeriodSeconds for the rest of the shutdown.
     shutdown-delay = "5s"

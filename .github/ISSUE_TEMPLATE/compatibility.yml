@@ -4,7 +4,7 @@ labels: [compatibility]
 body:
   - type: markdown
     attributes:
-      value: docs/compatibility.md lists the known differences.
+      value: docs/reference/compatibility.md lists the known differences.
   - type: input
     id: versions
     attributes:

@@ -26,7 +26,7 @@ pub enum Error {
     /// A file is damaged, so the member cannot run.
     #[error(
         "{} is corrupt at offset {offset}: {reason}; if most other members are intact, replace this one \
-         (docs/operations/runbooks.md#replace-a-node), and otherwise restore a backup",
+         (docs/operating/runbooks.md#replace-a-node), and otherwise restore a backup",
         path.display()
     )]
     Corrupt {

@@ -2,7 +2,7 @@
 //!
 //! It runs beside the application, and parses neither SQL nor results. Servers send it the state of each session
 //! after each command, and announce each commit. With that, another server continues the session. See
-//! `docs/architecture/proxy.md` for the invariants, and [`protocol`] for the messages, which the servers share.
+//! `docs/internals/proxy.md` for the invariants, and [`protocol`] for the messages, which the servers share.
 
 mod balance;
 pub mod frames;

@@ -1,4 +1,4 @@
-//! The messages between a proxy and a SQL server. See `docs/architecture/proxy.md`.
+//! The messages between a proxy and a SQL server. See `docs/internals/proxy.md`.
 //!
 //! A proxy connects to the MySQL port, and answers the greeting with a [`Hello`]. If the server accepts that with an
 //! OK packet, TLS starts where the cluster has certificates. Both sides then exchange [frames](crate::frames), of

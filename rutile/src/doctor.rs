@@ -83,6 +83,6 @@ fn print(Finding { check, topic, severity, message, advice, .. }: &Finding) {
     };
     say!("{level}  {topic}: {message}");
     if *severity != Severity::Info {
-        say!("         {advice}\n         See docs/operations/runbooks.md#{check}");
+        say!("         {advice}\n         See docs/operating/runbooks.md#{check}");
     }
 }

@@ -5,7 +5,7 @@
 //! response. A clock is corrected only by its distance from that interval, so a delay never causes a
 //! correction.
 //!
-//! See "Cluster time" in `docs/architecture/placement-driver.md`.
+//! See "Cluster time" in `docs/internals/placement-driver.md`.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

@@ -7,7 +7,7 @@
 //!      └─ seal, unseal AES-256-GCM, with a key for each time that the directory is opened
 //! ```
 //!
-//! See `docs/architecture/encryption.md`.
+//! See `docs/internals/encryption.md`.
 
 mod cipher;
 mod directory;

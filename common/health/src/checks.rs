@@ -1,4 +1,4 @@
-//! All health checks. Each has a section of the same name in `docs/operations/runbooks.md`.
+//! All health checks. Each has a section of the same name in `docs/operating/runbooks.md`.
 
 use crate::{Check, Finding, Severity};
 

@@ -5,7 +5,7 @@ use rutile_error::Result;
 
 use super::PageRequest;
 
-const RUNBOOKS: &str = include_str!("../../../docs/operations/runbooks.md");
+const RUNBOOKS: &str = include_str!("../../../docs/operating/runbooks.md");
 
 /// Renders the section that the parameter `show` names, or else all of them.
 ///
@@ -17,6 +17,6 @@ pub async fn page(request: &PageRequest) -> Result<Html> {
     let text = RUNBOOKS.split("\n## ").find(is_shown).unwrap_or(RUNBOOKS);
     Ok(html! {
         pre.scrolls tabindex="0" { (text) }
-        p.quiet { "From docs/operations/runbooks.md. " a href="/runbook" { "All runbooks, and their variables" } }
+        p.quiet { "From docs/operating/runbooks.md. " a href="/runbook" { "All runbooks, and their variables" } }
     })
 }

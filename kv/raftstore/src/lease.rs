@@ -1,5 +1,5 @@
 //! Leader leases, which rest on the support of other stores. Counterpart of CockroachDB's store liveness and
-//! leader leases. The proof is in `docs/architecture/raft.md`.
+//! leader leases. The proof is in `docs/internals/raft.md`.
 //!
 //! | Level | The follower's side | The leader's side |
 //! |---|---|---|

@@ -23,7 +23,7 @@ pub enum Error {
     /// The only store of a cluster has lost more than single keys.
     #[error(
         "{reason}. No other node has this data, and it affects {affected}. Start with an empty directory and restore a \
-         backup, or see docs/operations/runbooks.md#data-damaged"
+         backup, or see docs/operating/runbooks.md#data-damaged"
     )]
     Damaged {
         /// The error that revealed the damage.

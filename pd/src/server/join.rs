@@ -45,7 +45,7 @@ const INCOMPATIBLE_WAIT: Duration = Duration::from_secs(2);
 const SINGLE_NODE_WAIT: Duration = Duration::from_secs(5);
 /// The text that a node adds to its reason for waiting if its member has lost its state.
 const REJOINING: &str = "this node's PD member is damaged or outdated, and only a majority of the other voters can \
-    replace it (docs/operations/runbooks.md#no-quorum)";
+    replace it (docs/operating/runbooks.md#no-quorum)";
 /// Why a node whose list names only itself waits.
 const ONLY_ITSELF: &str =
     "--join names only this node; list all nodes, or omit --join to create a new cluster";

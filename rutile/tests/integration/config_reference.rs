@@ -1,4 +1,4 @@
-//! Generates `docs/configuration.md` from the command-line definitions and the configuration structs.
+//! Generates `docs/reference/configuration.md` from the command-line definitions and the configuration structs.
 //!
 //! The test fails if the page is out of date. `UPDATE_GOLDENFILES=1` rewrites it.
 
@@ -22,7 +22,7 @@ sizes like `\"64MiB\"`. The [earlier names](../rutile/src/config/old_keys.rs) of
 Keys that have been removed are ignored with a warning.
 
 Every file can also have the top-level keys `memory-limit`, `spill-limit`, `spill-dir` and `encryption-key`, which equal the
-flags of those names. See [Memory limits](operations/tuning.md#memory-limits) and [Encryption at rest](operations/encryption.md).
+flags of those names. See [Memory limits](../guides/tuning.md#memory-limits) and [Encryption at rest](../operating/encryption.md).
 ";
 
 fn repository() -> PathBuf {
@@ -130,7 +130,7 @@ fn configuration_reference_is_up_to_date() -> Result<()> {
     let node = section("start", &["rutile/src/config/mod.rs"], "NodeConfig", &node_defaults)?;
     let page = format!("{INTRODUCTION}{playground}{node}{}", servers.concat());
 
-    let mut mint = goldenfile::Mint::new(repository().join("docs"));
+    let mut mint = goldenfile::Mint::new(repository().join("docs/reference"));
     std::fs::write(mint.new_goldenpath("configuration.md")?, page)?;
     Ok(())
 }

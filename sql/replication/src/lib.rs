@@ -3,7 +3,7 @@
 //!
 //! The job, [`replicate`], runs inside a SQL server, its [`host`], but is a client of the MySQL protocol on
 //! both sides. The other public modules read a source, and also serve the commands of `rutile migrate`. See
-//! `docs/architecture/migration.md`.
+//! `docs/internals/migration.md`.
 //!
 //! Every function fails with [`Error::Connection`](rutile_transfer::error::Error::Connection) if trying again
 //! may help, and with another variant if not.

@@ -337,7 +337,7 @@ impl Cluster {
         for line in text.lines() {
             if line.starts_with("PROBLEM") || line.starts_with("warning") {
                 message = line.split_once(": ").map_or(line, |(_, message)| message);
-            } else if let Some((_, check)) = line.split_once("See docs/operations/runbooks.md#")
+            } else if let Some((_, check)) = line.split_once("See docs/operating/runbooks.md#")
                 && !matches!(check, "open-files" | "disk-filling" | "file-permissions")
             {
                 findings.push((check.to_owned(), message.to_owned()));

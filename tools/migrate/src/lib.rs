@@ -2,7 +2,7 @@
 //! log.
 //!
 //! The [replication job](rutile_replication) runs inside a SQL server. The commands are its clients, and
-//! control it with SQL statements. See `docs/architecture/migration-commands.md`.
+//! control it with SQL statements. See `docs/internals/migration-commands.md`.
 //!
 //! Every function fails with [`Error::Connection`](rutile_transfer::error::Error::Connection) if trying again
 //! may help, and with another variant if not.

@@ -1,5 +1,5 @@
 //! The read indexes of a snapshot, with which followers serve its reads. See "Replica reads" in
-//! `docs/architecture/transactions.md`.
+//! `docs/internals/transactions.md`.
 //!
 //! A read index is requested at most once for each region and epoch version. If the request fails, the leader
 //! serves that region for the rest of the snapshot.

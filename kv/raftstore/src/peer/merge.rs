@@ -309,7 +309,7 @@ impl Peer {
                 region_id = %self.region.id(),
                 target = %expected.id(),
                 "the region is unavailable, because no reachable store knows whether it was merged; see \
-                 docs/operations/runbooks.md#undecided-merge"
+                 docs/operating/runbooks.md#undecided-merge"
             );
         }
         let is_candidate = |peer: &&metapb::Peer| peer.role() == PeerRole::Voter && peer.id != self.peer.id;

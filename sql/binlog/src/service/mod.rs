@@ -1,4 +1,4 @@
-//! The cluster's binary log. See `docs/architecture/binlog.md`.
+//! The cluster's binary log. See `docs/internals/binlog.md`.
 //!
 //! The sequencer on one SQL server turns the change feed into MySQL's binlog events and stores them in
 //! the cluster, so every server reads the same bytes. [`Binlog`] is a server's handle to that log.

@@ -21,7 +21,7 @@
 //!
 //! The records, fences and [weights](crate::tasks) are those of release 0.5.0, so the servers of both
 //! releases take jobs over from each other. The model is CockroachDB's `jobs.Registry`. See
-//! `docs/architecture/jobs.md`.
+//! `docs/internals/jobs.md`.
 
 mod fence;
 mod placement;

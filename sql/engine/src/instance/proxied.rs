@@ -1,5 +1,5 @@
 //! Connections that a proxy relays. Their sessions can move between servers, and keep their ids. See
-//! `docs/architecture/proxy.md`.
+//! `docs/internals/proxy.md`.
 
 use std::collections::HashSet;
 use std::ops::Range;

@@ -1,5 +1,5 @@
 //! Checkpoints: the state of a session as keyed entries, from which another server can continue it. See
-//! `docs/architecture/proxy.md`.
+//! `docs/internals/proxy.md`.
 //!
 //! This module has the state that a statement can change while it runs, because a commit must report it in its
 //! [permit](super::permits). `session::checkpoint` adds the rest. A missing entry stands for the default value.

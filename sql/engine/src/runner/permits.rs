@@ -1,5 +1,5 @@
 //! Permits: how a proxied session keeps its proxy from sending a command again that may have taken effect. See
-//! `docs/architecture/proxy.md`.
+//! `docs/internals/proxy.md`.
 //!
 //! **Invariant:** while the proxy would send the running command again, the command has had no lasting effect.
 //! Before the first one, the server therefore awaits a permit. A proxy that has left this server grants none.

@@ -1,7 +1,7 @@
 //! Chooses how each attempt of a statement locks its writes, and whether a failed attempt is repeated.
 //!
 //! [`Mode::choose`] and [`Mode::retry`] are the two transitions of a state machine, and have no effects.
-//! `retry.txt` lists all of them. See "Autocommit statements" in `docs/architecture/executor.md`.
+//! `retry.txt` lists all of them. See "Autocommit statements" in `docs/internals/executor.md`.
 
 use std::time::Duration;
 

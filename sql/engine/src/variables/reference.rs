@@ -1,5 +1,5 @@
 //! Declares whether each system variable is implemented, without effect or refused, and generates
-//! `docs/operations/variable-reference.md` from that. `UPDATE_GOLDENFILES=1` rewrites the page.
+//! `docs/reference/variables.md` from that. `UPDATE_GOLDENFILES=1` rewrites the page.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use super::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
 /// protects something belongs here only if something else does that.
 const WITHOUT_EFFECT: &[(&str, &str)] = &[
     (
-        "Rutile has no such buffer or cache. The [memory quotas](tuning.md#memory-limits) limit statements",
+        "Rutile has no such buffer or cache. The [memory quotas](../guides/tuning.md#memory-limits) limit statements",
         "big_tables binlog_cache_size binlog_stmt_cache_size bulk_insert_buffer_size \
          histogram_generation_max_mem_size host_cache_size innodb_ddl_buffer_size innodb_log_buffer_size \
          internal_tmp_mem_storage_engine join_buffer_size key_buffer_size max_heap_table_size \
@@ -34,7 +34,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
          slow_launch_time transaction_allow_batching use_secondary_engine",
     ),
     (
-        "Rutile has its own optimizer and [statistics](../architecture/catalog.md#statistics), and sorts by whole values",
+        "Rutile has its own optimizer and [statistics](../internals/catalog.md#statistics), and sorts by whole values",
         "end_markers_in_json eq_range_index_dive_limit information_schema_stats_expiry \
          innodb_stats_auto_recalc innodb_stats_on_metadata innodb_stats_persistent \
          innodb_stats_persistent_sample_pages innodb_stats_transient_sample_pages max_length_for_sort_data \
@@ -52,7 +52,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
         "log_bin_trust_function_creators",
     ),
     (
-        "There is no general log or profiler; see [monitoring](monitoring.md)",
+        "There is no general log or profiler; see [monitoring](../operating/monitoring.md)",
         "general_log general_log_file profiling_history_size sql_log_off",
     ),
     (
@@ -79,7 +79,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
          terminology_use_previous",
     ),
     (
-        "The server only stores it, as the record of [`rutile migrate cutover`](../migrating-from-mysql.md)",
+        "The server only stores it, as the record of [`rutile migrate cutover`](../guides/migrating-from-mysql.md)",
         "rutile_cutover",
     ),
 ];
@@ -89,8 +89,8 @@ const INTRODUCTION: &str = "\
 
 <!-- Generated. To update: UPDATE_GOLDENFILES=1 scripts/test.sh -p rutile-engine --lib variables::reference -->
 
-The variables mean what the MySQL manual says, apart from the [differences](../compatibility.md).
-[System variables](variables.md) explains how to set them.
+The variables mean what the MySQL manual says, apart from the [differences](compatibility.md).
+[System variables](../operating/variables.md) explains how to set them.
 ";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -174,6 +174,6 @@ fn reference_is_up_to_date() {
     let read_only = list(with_support(Support::ReadOnly).map(|variable| variable.name));
     writeln!(page, "\n## Read-only\n\n{read_only}").unwrap();
 
-    let mut mint = goldenfile::Mint::new(crate_dir().join("../../docs/operations"));
-    std::fs::write(mint.new_goldenpath("variable-reference.md").unwrap(), page).unwrap();
+    let mut mint = goldenfile::Mint::new(crate_dir().join("../../docs/reference"));
+    std::fs::write(mint.new_goldenpath("variables.md").unwrap(), page).unwrap();
 }

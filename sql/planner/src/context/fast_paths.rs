@@ -1,5 +1,5 @@
 //! The switches of `rutile_fast_paths`. A fast path has the same result as the general path that it bypasses,
-//! and the SQL fuzzer turns it off to check that. See "Fast paths" in `docs/testing.md`.
+//! and the SQL fuzzer turns it off to check that. See "Fast paths" in `docs/internals/testing.md`.
 
 /// A fast path. The variants are in the order of [`FastPaths::DEFAULT`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

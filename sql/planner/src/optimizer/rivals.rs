@@ -9,7 +9,7 @@
 //! | No filter is selective | Starts at a key in the order of a top-N, and stops early |
 //!
 //! The executor lets these rivals compete with the chosen plan once that has exceeded its estimate. See "Plans
-//! that recover" in `docs/architecture/executor.md`.
+//! that recover" in `docs/internals/executor.md`.
 
 use super::access_path;
 use super::examined_rows::examined_rows;

@@ -169,7 +169,7 @@ pub struct KeyRead {
 }
 
 /// The other keys by which a reader can find its rows. See "Plans that recover" in
-/// `docs/architecture/executor.md`.
+/// `docs/internals/executor.md`.
 #[derive(Debug, Clone)]
 pub struct ScanFallback {
     pub access: TableAccess,

@@ -1,5 +1,5 @@
 //! The server's side of `rutile proxy`: admits proxies, holds their leases, and opens the links of their sessions. See
-//! `docs/architecture/proxy.md`.
+//! `docs/internals/proxy.md`.
 //!
 //! A proxy asserts the addresses of its clients, so it must be trusted:
 //!

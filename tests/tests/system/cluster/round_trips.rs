@@ -113,7 +113,7 @@ async fn statements_take_few_round_trips() -> Result<()> {
     .await
 }
 
-/// Prints the figures of "Gains of the lock shortcuts" in `docs/architecture/transactions.md`.
+/// Prints the figures of "Gains of the lock shortcuts" in `docs/internals/transactions.md`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_lock_shortcut_saves_a_tenth_of_the_round_trips() -> Result<()> {
     let (_cluster, _, mut conn) = start().await?;

@@ -110,7 +110,7 @@ async fn killed_playground_is_converted_and_needs_its_key() -> Result<()> {
 /// Runs the guide's commands: its first block on one machine, and its second on each of two nodes.
 #[test]
 fn documented_rotation_gives_all_nodes_the_same_key() -> Result<()> {
-    let guide = std::fs::read_to_string(super::machines::source("docs/operations/encryption.md"))?;
+    let guide = std::fs::read_to_string(super::machines::source("docs/operating/encryption.md"))?;
     let section = guide.split("\n## ").find(|section| section.starts_with("Rotate")).unwrap_or_default();
     let commands = |block: &str| {
         Vec::from_iter(block.lines().filter_map(|line| line.trim().strip_prefix("$ "))).join("\n")

@@ -11,7 +11,7 @@ pub(super) const PASSWORD: &str = "never-shown";
 
 /// Creates the account that the guide documents, which has neither SUPER nor RELOAD.
 pub(super) fn create_mover(port: u16) -> Result<()> {
-    let guide = std::fs::read_to_string(source("docs/migrating-from-mysql.md"))?;
+    let guide = std::fs::read_to_string(source("docs/guides/migrating-from-mysql.md"))?;
     let grant = guide.lines().find_map(|line| line.strip_prefix("mysql> GRANT ")).unwrap_or_default();
     sql(port, &format!("CREATE USER mover IDENTIFIED BY '{PASSWORD}'; GRANT {grant}")).map(drop)
 }

@@ -10,7 +10,7 @@ use rutile_tests::wait::TIMEOUT;
 
 use super::machines::{Shell, expect_contains, source, sql};
 
-const RUNBOOKS: &str = "docs/operations/runbooks.md";
+const RUNBOOKS: &str = "docs/operating/runbooks.md";
 const SETTINGS: &str = "\n[sql]\nbackup-dir = '/'\nshutdown-delay = '100ms'\n";
 
 #[test]

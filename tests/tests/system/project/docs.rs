@@ -24,29 +24,29 @@ use rutile_tests::{process, tools};
 /// Pages whose examples run against a new playground, with strings that their output must contain.
 const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("README.md", &["2.42"]),
-    ("docs/getting-started.md", &["2.42", "127.0.0.1:20160"]),
-    ("docs/migrating-from-mysql.md", &["2\tGrace", "2\tchocolate\t3.50"]),
-    ("docs/change-data-capture.md", &["Update_rows"]),
-    ("docs/key-value-api.md", &["b'hello'", "b'account/grace'", "b'30'"]),
-    ("docs/stored-programs.md", &["1\t-30.00"]),
-    ("docs/spatial.md", &["Paris\t264"]),
-    ("docs/vector-search.md", &["kitten\t0.01"]),
-    ("docs/operations/backup.md", &["2\tchocolate"]),
-    ("docs/operations/export.md", &["snapshot/shop/item/000000-0000.parquet", "rutile-export.json"]),
-    ("docs/operations/jobs.md", &[]),
-    ("docs/operations/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
-    ("docs/operations/schema-changes.md", &["chocolate"]),
-    ("docs/operations/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE", "root@%"]),
-    ("docs/operations/slow-statements.md", &["ROWS_EXAMINED: 1000", "CREATE INDEX"]),
-    ("docs/operations/tuning.md", &["Bind_sql", "memory-quota-total", "Rutile_memory"]),
-    ("docs/operations/variables.md", &["time_zone\t+05:00"]),
+    ("docs/start/getting-started.md", &["2.42", "127.0.0.1:20160"]),
+    ("docs/guides/migrating-from-mysql.md", &["2\tGrace", "2\tchocolate\t3.50"]),
+    ("docs/guides/change-data-capture.md", &["Update_rows"]),
+    ("docs/guides/key-value-api.md", &["b'hello'", "b'account/grace'", "b'30'"]),
+    ("docs/guides/stored-programs.md", &["1\t-30.00"]),
+    ("docs/guides/spatial.md", &["Paris\t264"]),
+    ("docs/guides/vector-search.md", &["kitten\t0.01"]),
+    ("docs/operating/backup.md", &["2\tchocolate"]),
+    ("docs/guides/export.md", &["snapshot/shop/item/000000-0000.parquet", "rutile-export.json"]),
+    ("docs/operating/jobs.md", &[]),
+    ("docs/operating/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
+    ("docs/guides/schema-changes.md", &["chocolate"]),
+    ("docs/operating/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE", "root@%"]),
+    ("docs/guides/slow-statements.md", &["ROWS_EXAMINED: 1000", "CREATE INDEX"]),
+    ("docs/guides/tuning.md", &["Bind_sql", "memory-quota-total", "Rutile_memory"]),
+    ("docs/operating/variables.md", &["time_zone\t+05:00"]),
 ];
 /// Pages whose `# on machine` examples run, in this order, on one cluster.
-const CLUSTER_PAGES: &[&str] = &["docs/operations/cluster.md", "docs/operations/backup.md"];
+const CLUSTER_PAGES: &[&str] = &["docs/operating/cluster.md", "docs/operating/backup.md"];
 /// The page whose `# on machine` examples run on a cluster of their own.
-const SEPARATE_ROLES_PAGE: &str = "docs/operations/separate-roles.md";
+const SEPARATE_ROLES_PAGE: &str = "docs/operating/separate-roles.md";
 /// The page whose examples `operations::runbooks` runs.
-const RUNBOOKS_PAGE: &str = "docs/operations/runbooks.md";
+const RUNBOOKS_PAGE: &str = "docs/operating/runbooks.md";
 
 const CLUSTER_MACHINES: usize = 4;
 const READY_TIMEOUT: Duration = Duration::from_secs(90);

@@ -1,7 +1,7 @@
 //! `rutile migrate replay`: runs the reads of a query log on both sides, and compares answers and latency.
 //!
 //! The log is not trusted. The source only receives text that `statement` has checked, on connections whose
-//! transactions are READ ONLY. See `docs/architecture/migration-commands.md`.
+//! transactions are READ ONLY. See `docs/internals/migration-commands.md`.
 
 mod answer;
 mod compare;

@@ -1,4 +1,4 @@
-//! Execution of stored programs. `docs/architecture/stored-programs.md` describes the design.
+//! Execution of stored programs. `docs/internals/stored-programs.md` describes the design.
 //!
 //! | Module | Subject |
 //! |---|---|

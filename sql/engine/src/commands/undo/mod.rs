@@ -1,7 +1,7 @@
 //! SHOW TRANSACTIONS and FLASHBACK TRANSACTION. A transaction's ID is its start timestamp.
 //!
 //! Both read the old versions with a change feed (`feed`). The executor's [`Reversal`] writes or previews the
-//! previous rows. See "Undoing a transaction" in `docs/architecture/change-feed.md`.
+//! previous rows. See "Undoing a transaction" in `docs/internals/change-feed.md`.
 
 mod feed;
 

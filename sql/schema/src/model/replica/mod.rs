@@ -1,5 +1,5 @@
 //! The definition and the status of the replication job, with which the cluster copies and follows another
-//! server. See `docs/architecture/migration.md`.
+//! server. See `docs/internals/migration.md`.
 
 mod position;
 
