@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
 export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench setup-instructions libraries build build-pgo run lint audit doc fmt check test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules fuzz-migration valgrind bench bench-tpch soak dist
+.PHONY: setup setup-bench setup-instructions setup-dist libraries build build-pgo run lint audit doc book fmt check test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules fuzz-migration valgrind bench bench-tpch soak dist package check-dist
 
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
@@ -14,6 +14,9 @@ setup-bench: ## Also install the packages that the benchmarks and the profile-gu
 
 setup-instructions: ## Install only the packages that building and counting instructions need.
 	@scripts/setup.sh instructions
+
+setup-dist: ## Install the tools that make and check a release: its packages, its chart and its manual.
+	@scripts/setup.sh dist
 
 libraries: ## Use prebuilt RocksDB and Zstandard libraries if they are available.
 	@scripts/rocksdb.sh
@@ -52,6 +55,9 @@ audit: ## Check the dependencies for security advisories with cargo-deny. Option
 doc: export ROCKSDB_LIB_DIR ?= $(or $(shell sed -n 's/^ROCKSDB_LIB_DIR = "\(.*\)"/\1/p' .cargo/rocksdb.toml 2>/dev/null),/usr/lib)
 doc: ## Build the API documentation and fail on warnings.
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --no-deps --lib
+
+book: ## Build the manual in docs/ with mdBook, and check its links. Option: BOOK_DIR, the output directory.
+	scripts/book.py $(or $(BOOK_DIR),$(CARGO_TARGET_DIR)/book)
 
 fmt:
 	cargo fmt --all
@@ -203,5 +209,19 @@ soak-cases:
 $(SOAK_LARGE_PARTS): soak-large-%: build
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile bench/large.sh --full $*
 
-dist: build-pgo ## Build dist/rutile, and pack it with a systemd unit, shell completions and the documentation.
-	scripts/package.sh $(CARGO_TARGET_DIR)/dist/rutile $(CARGO_TARGET_DIR)/dist
+EXECUTABLE ?= $(CARGO_TARGET_DIR)/dist/rutile
+PACKAGE_DIR ?= $(CARGO_TARGET_DIR)/packages
+dist package check-dist: export PATH := $(HOME)/.cache/rutile/dist-tools/bin:$(PATH)
+
+dist: setup-dist ## Build dist/rutile and pack it. After an interruption, it continues where it stopped.
+	scripts/pgo-build.sh
+	scripts/package.sh $(CARGO_TARGET_DIR)/dist/rutile $(PACKAGE_DIR)
+
+package: ## Pack an executable as an archive, a Debian package and an image, without compiling. Options: EXECUTABLE, PACKAGE_DIR.
+	scripts/package.sh $(EXECUTABLE) $(PACKAGE_DIR)
+
+check-dist: ## Install and run the results of `make package`, and check the chart and the workflows. Option: PACKAGE_DIR.
+	scripts/check-dist.sh $(PACKAGE_DIR)
+	scripts/check-chart.sh
+	actionlint
+	shellcheck --external-sources scripts/{package,check-dist,pgo-build}.sh deploy/debian/{postinst,prerm,postrm}
