@@ -1,4 +1,4 @@
-# A cluster of three nodes and a proxy in containers, on a private network without TLS. deploy/kubernetes.yaml uses TLS.
+# A cluster of three nodes and a proxy in containers, on a private network without TLS. The Helm chart uses TLS.
 #   docker compose up -d --build
 #   mysql -h 127.0.0.1 -P 3306 -u root -p     (the proxy; the nodes have -P 4000, 4001 and 4002)
 #   docker compose exec node1 rutile ctl nodes
