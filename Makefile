@@ -134,7 +134,7 @@ $(PREVIOUS_BIN):
 # Each part of the soak fits into a job of six hours, including a cold build. .github/workflows/scheduled.yml lists
 # the parts too. Each command has one filter, so that scripts/test.sh fails if the filter matches no test.
 SOAK_LARGE_PARTS := soak-large-transaction soak-large-rows soak-large-tables soak-large-queue
-SOAK_PARTS := soak-raft-simulation soak-txn-simulation soak-valgrind soak-stores soak-nemesis soak-faults soak-proxy \
+SOAK_PARTS := soak-raft-simulation soak-txn-simulation soak-valgrind soak-stores soak-nemesis soak-faults soak-proxy soak-profiles \
 	soak-schema soak-schema-enumerations soak-security soak-upgrade soak-parsers soak-decoders soak-cases \
 	$(SOAK_LARGE_PARTS)
 .PHONY: $(SOAK_PARTS)
@@ -174,6 +174,9 @@ soak-proxy:
 	$(FAULT_SETTINGS) PROXY_FAULT_PAIRS=1 $(SYSTEM_TEST) -- proxy:: --nocapture --test-threads 1
 	SLT_PROXY_FILTER=.slt $(RELEASE_TEST) -p rutile-slt --test slt -- cases_with_a_move --nocapture
 
+soak-profiles:
+	PROFILE_SECONDS=$${PROFILE_SECONDS:-600} $(SYSTEM_TEST) -- operations::profiles::profiling_under_load --nocapture
+
 soak-schema:
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} $(SYSTEM_TEST) -- schema::soak:: --nocapture --test-threads 1
 	SCHEMA_CHANGE_SEEDS=1-$${SCHEMA_SEQUENCES:-2000} $(SYSTEM_TEST) -- schema::random_changes::
@@ -211,7 +214,7 @@ $(SOAK_LARGE_PARTS): soak-large-%: build
 
 EXECUTABLE ?= $(CARGO_TARGET_DIR)/dist/rutile
 PACKAGE_DIR ?= $(CARGO_TARGET_DIR)/packages
-dist package check-dist: export PATH := $(HOME)/.cache/rutile/dist-tools/bin:$(PATH)
+book dist package check-dist: export PATH := $(HOME)/.cache/rutile/dist-tools/bin:$(PATH)
 
 dist: setup-dist ## Build dist/rutile and pack it. After an interruption, it continues where it stopped.
 	scripts/pgo-build.sh

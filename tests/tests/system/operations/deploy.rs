@@ -1,37 +1,8 @@
-//! Checks the manifests, dashboard and alerts in `deploy/`.
+//! Checks the dashboard and alerts in `deploy/`. `scripts/check-chart.sh` checks the Helm chart.
 
 use anyhow::{Result, ensure};
 
-use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, source, sql};
-
-#[test]
-fn kubernetes_manifests_are_valid() -> Result<()> {
-    let shell = Shell::new()?;
-    let file = source("deploy/kubernetes.yaml");
-    let validate = |edit: &str| {
-        shell
-            .run(&format!("sed '{edit}' {} >all.yaml; kubernetes-validate --strict all.yaml", file.display()))
-    };
-    expect_failure(validate("s/readinessProbe/readyProbe/"), "readyProbe")?;
-    expect_contains(&validate("")?, "poddisruptionbudget")?;
-    shell.run(&format!("kubernetes-validate --strict {}", source("deploy/kubernetes-app.yaml").display()))?;
-    let print = |value: &str, kind: &str| {
-        let objects = "yaml.safe_load_all(open('all.yaml'))";
-        shell.run(&format!(
-            "python -c \"import yaml; [print({value}) for d in {objects} if d['kind'] == '{kind}']\""
-        ))
-    };
-    std::fs::write(shell.path("rutile.toml"), print("d['data']['rutile.toml']", "ConfigMap")?)?;
-    let mut line = print("*d['spec']['template']['spec']['containers'][0]['args']", "StatefulSet")?;
-    ensure!(line.starts_with("start "), "{line}");
-    for (from, to) in [("/etc/rutile-config/", ""), ("$(POD)", "node-0"), ("$(ZONE)", "a"), ("$(HOST)", "h")]
-    {
-        line = line.replace(from, to);
-    }
-    let printed = shell.run(&format!("rutile {line} --print-config"))?;
-    expect_contains(&printed, "zone = \"a\"")?;
-    expect_contains(&printed, "graceful-shutdown = \"20s\"")
-}
+use super::machines::{Shell, TlsCluster, expect_contains, source, sql};
 
 #[test]
 fn dashboard_and_alerts_use_existing_metrics() -> Result<()> {
@@ -60,19 +31,17 @@ fn alert_rules_pass_promtool() -> Result<()> {
     Shell::new()?.run(&line).map(drop)
 }
 
+/// `scripts/check-dist.sh` runs the unit under systemd.
 #[test]
-fn archive_has_the_executable_guides_a_unit_and_completions() -> Result<()> {
+fn the_unit_accepts_every_setting_of_its_configuration_file() -> Result<()> {
     let shell = Shell::new()?;
-    shell.run(&format!(
-        "tar -xf $(GZIP_LEVEL=1 {} $(which rutile) .)",
-        source("scripts/package.sh").display()
-    ))?;
-    shell.run(r"(cd rutile-*/ && ls deploy/haproxy.cfg $(grep -oP '\]\(\K[^):#]+(?=[)#])' README.md))")?;
-    let unit_arguments = "$(sed -n 's|^ExecStart=/usr/local/bin/rutile \\(.*\\)$RUTILE_OPTIONS|\\1|p' */systemd/rutile.service)";
-    expect_contains(
-        &shell.run(&format!("*/bin/rutile {unit_arguments} --print-config"))?,
-        "/var/lib/rutile",
-    )?;
-    let complete = "COMP_WORDS=(rutile start --jo) COMP_CWORD=2; _rutile rutile --jo start; echo $COMPREPLY";
-    expect_contains(&shell.run(&format!("source */completions/rutile.bash; {complete}"))?, "--join")
+    let template = source("deploy/rutile.toml");
+    shell.run(&format!(r"sed 's/^#\([a-z]\)/\1/' {} >rutile.toml", template.display()))?;
+    let unit = std::fs::read_to_string(source("deploy/rutile.service"))?;
+    let command: String =
+        unit.lines().filter_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/")).collect();
+    let command = command.replace("/etc/rutile/", "").replace("$RUTILE_OPTIONS", "--print-config");
+    let printed = shell.run(&command)?;
+    expect_contains(&printed, "data-dir = \"/var/lib/rutile\"")?;
+    expect_contains(&printed, "10.42.0.3")
 }
