@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      # The image pins the toolchain and Debian 12. scheduled.yml names it too.
+      # The image pins the toolchain and Debian 12. scheduled.yml and release.yml name it too.
       image: rust:1.100.1-bookworm
       # The tests create network namespaces and mounts, leave orphans to be reaped, and start Chromium.
       options: --privileged --init --shm-size 2g --ulimit nofile=65536:65536
