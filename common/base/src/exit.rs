@@ -46,6 +46,7 @@ pub(crate) fn restart(reason: &str) -> ! {
     stderr::write(format!("rutile: restarting: {}\n", printable(reason)).as_bytes());
     stderr::flush(FLUSH_TIMEOUT);
     close_files_on_exec();
+    ignore_profiling_signal();
     #[cfg(target_os = "linux")]
     parent_death_signal::restore();
     let error = match std::env::current_exe() {
@@ -65,6 +66,13 @@ fn close_files_on_exec() {
         // open.
         let _ = unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
     }
+}
+
+/// Keeps a CPU profile that is being recorded from killing the next program, which inherits the profiler's
+/// timer but not its signal handler. A signal that is ignored stays ignored.
+fn ignore_profiling_signal() {
+    // SAFETY: The call installs no handler.
+    unsafe { libc::signal(libc::SIGPROF, libc::SIG_IGN) };
 }
 
 /// The signal that a launcher has requested for its own death. It belongs to the main thread, so a restart
@@ -104,6 +112,12 @@ mod tests {
         close_files_on_exec();
         // SAFETY: As above.
         assert_eq!(unsafe { libc::fcntl(descriptor, libc::F_GETFD) }, libc::FD_CLOEXEC);
+    }
+
+    #[test]
+    fn next_program_survives_the_profiling_signal() {
+        ignore_profiling_signal();
+        assert!(Command::new("sh").args(["-c", "kill -s PROF $$"]).status().unwrap().success());
     }
 
     #[test]
