@@ -7,10 +7,12 @@
 //! | `text` directly after `sh` | must equal the output of that `sh` block |
 //! | `console` | is not run |
 //!
+//! The pages in `SQL_REFERENCE` need not be listed.
+//!
 //! Each machine is a network namespace with its own shell, so examples can use the documented addresses
 //! and ports.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -25,6 +27,7 @@ use rutile_tests::{process, tools};
 const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("README.md", &["2.42"]),
     ("docs/start/getting-started.md", &["2.42", "127.0.0.1:20160"]),
+    ("docs/start/connect.md", &[]),
     ("docs/guides/migrating-from-mysql.md", &["2\tGrace", "2\tchocolate\t3.50"]),
     ("docs/guides/change-data-capture.md", &["Update_rows"]),
     ("docs/guides/key-value-api.md", &["b'hello'", "b'account/grace'", "b'30'"]),
@@ -34,6 +37,7 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("docs/operating/backup.md", &["2\tchocolate"]),
     ("docs/guides/export.md", &["snapshot/shop/item/000000-0000.parquet", "rutile-export.json"]),
     ("docs/operating/jobs.md", &[]),
+    ("docs/operating/profiles.md", &["heap.pb.gz"]),
     ("docs/operating/monitoring.md", &["rutile_sql_questions", "SELECT SLEEP(0.6)", "exec_count"]),
     ("docs/guides/schema-changes.md", &["chocolate"]),
     ("docs/operating/security.md", &["tls.key", "GRANT SELECT, INSERT, UPDATE, DELETE", "root@%"]),
@@ -41,6 +45,8 @@ const PLAYGROUND_PAGES: &[(&str, &[&str])] = &[
     ("docs/guides/tuning.md", &["Bind_sql", "memory-quota-total", "Rutile_memory"]),
     ("docs/operating/variables.md", &["time_zone\t+05:00"]),
 ];
+/// The directory whose pages all run against one playground.
+const SQL_REFERENCE: &str = "docs/reference/sql";
 /// Pages whose `# on machine` examples run, in this order, on one cluster.
 const CLUSTER_PAGES: &[&str] = &["docs/operating/cluster.md", "docs/operating/backup.md"];
 /// The page whose `# on machine` examples run on a cluster of their own.
@@ -62,9 +68,7 @@ fn playground_examples_work_as_written() -> Result<()> {
     for (page, expected) in PLAYGROUND_PAGES {
         let root = tempfile::tempdir()?;
         let network = Network::new(1)?;
-        let mut shell = Shell::open(&network, 1, root.path())?;
-        shell.run("rutile playground >playground.log 2>&1 &")?;
-        shell.wait_for("mysql -h 127.0.0.1 -P 4000 -u root -e 'SELECT 1'")?;
+        let mut shell = Shell::open_with_playground(&network, root.path())?;
 
         let mut printed = String::new();
         for example in Page::read(page)?.examples.iter().filter(|example| example.machines().is_empty()) {
@@ -74,6 +78,62 @@ fn playground_examples_work_as_written() -> Result<()> {
             ensure!(printed.contains(text), "the examples of {page} did not print {text:?}");
         }
     }
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(lacks = "namespaces", ignore = "needs permission to create network namespaces")]
+fn sql_reference_examples_work_as_written() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
+    let root = tempfile::tempdir()?;
+    let network = Network::new(1)?;
+    let mut shell = Shell::open_with_playground(&network, root.path())?;
+    for path in markdown_files(Path::new(SQL_REFERENCE))? {
+        for example in Page::read(path)?.examples {
+            shell.run_example(&example)?;
+        }
+    }
+    Ok(())
+}
+
+/// Finds the words of the grammar that are not MySQL's keywords, and looks for them in the SQL reference. It
+/// cannot notice a new statement that has only MySQL's keywords.
+#[test]
+fn sql_reference_has_every_keyword_that_mysql_lacks() -> Result<()> {
+    /// Parts of the grammar whose words are the names of functions.
+    const FUNCTIONS: [&str; 2] = ["expr", "warnings.rs"];
+    /// MySQL has these words, although they are not among its keywords.
+    const OTHER_WORDS: [&str; 2] = ["INNODB", "NO_"];
+
+    let is_word_part = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
+    let mut reference = String::new();
+    for path in markdown_files(Path::new(SQL_REFERENCE))? {
+        reference += &std::fs::read_to_string(repository().join(path))?;
+    }
+    let mut known: HashSet<&str> = reference.split(|c| !is_word_part(c)).chain(OTHER_WORDS).collect();
+    let parser = repository().join("sql/parser/src");
+    let tokens = std::fs::read_to_string(parser.join("text/digest_tokens.txt"))?;
+    known.extend(tokens.split_whitespace());
+    known.extend(rutile_parser::keywords::all().iter().map(|(word, _)| *word));
+
+    let mut missing = BTreeSet::new();
+    let mut paths = vec![parser.join("grammar"), parser.join("ast/resource_group.rs")];
+    while let Some(path) = paths.pop() {
+        if FUNCTIONS.iter().any(|name| path.ends_with(name)) {
+            continue;
+        }
+        if path.is_dir() {
+            for entry in std::fs::read_dir(path)? {
+                paths.push(entry?.path());
+            }
+            continue;
+        }
+        let source = std::fs::read_to_string(path)?;
+        let is_word = |text: &&str| text.starts_with(char::is_uppercase) && text.chars().all(is_word_part);
+        let words = source.split('"').filter(is_word);
+        missing.extend(words.filter(|word| !known.contains(word)).map(str::to_owned));
+    }
+    ensure!(missing.is_empty(), "describe these words of the grammar in {SQL_REFERENCE}: {missing:?}");
     Ok(())
 }
 
@@ -142,6 +202,7 @@ fn every_shell_example_is_run() -> Result<()> {
         for example in Page::read(&path)?.examples {
             let is_run = if example.machines().is_empty() {
                 path == Path::new(RUNBOOKS_PAGE)
+                    || path.starts_with(SQL_REFERENCE)
                     || PLAYGROUND_PAGES.iter().any(|(page, _)| path == Path::new(page))
             } else {
                 CLUSTER_PAGES.iter().chain([&SEPARATE_ROLES_PAGE]).any(|page| path == Path::new(page))
@@ -181,6 +242,34 @@ fn relative_links_resolve() -> Result<()> {
         }
     }
     ensure!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+    Ok(())
+}
+
+/// `make book` leaves out a page that the table of contents does not list.
+#[test]
+fn summary_lists_every_page() -> Result<()> {
+    let docs = Path::new("docs");
+    let summary = docs.join("SUMMARY.md");
+    let listed: HashSet<PathBuf> = Page::read(&summary)?.links().iter().map(|link| docs.join(link)).collect();
+    let mut missing = markdown_files(docs)?;
+    missing.retain(|page| *page != summary && !listed.contains(page));
+    ensure!(missing.is_empty(), "add these pages to {}: {missing:?}", summary.display());
+    Ok(())
+}
+
+/// The list of guarantees links the name of each test to the file that defines it.
+#[test]
+fn guarantees_name_existing_tests() -> Result<()> {
+    let path = Path::new("docs/concepts/guarantees.md");
+    let page = Page::read(path)?;
+    let links = page.prose.split("[`").skip(1).filter_map(|rest| rest.split(')').next()?.split_once("`]("));
+    let tests: Vec<_> = links.filter(|(_, file)| file.ends_with(".rs")).collect();
+    ensure!(!tests.is_empty(), "{} names no test", path.display());
+    for (name, file) in tests {
+        let source = std::fs::read_to_string(repository().join(path.with_file_name(file)))
+            .with_context(|| format!("read {file}"))?;
+        ensure!(source.contains(&format!("fn {name}(")), "{}: {file} has no test {name}", path.display());
+    }
     Ok(())
 }
 
@@ -426,6 +515,14 @@ impl Shell {
         shell.run("unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY")?;
         // The machines share a file system: `scp -r DIR 10.42.0.N:TARGET` copies to `../N/TARGET`.
         shell.run(r#"scp() { local to=${3##*.}; cp -r "$2" "../${to/://}"; }"#)?;
+        Ok(shell)
+    }
+
+    /// Opens a shell on machine 1, and starts a playground in it.
+    fn open_with_playground(network: &Network, root: &Path) -> Result<Shell> {
+        let mut shell = Shell::open(network, 1, root)?;
+        shell.run("rutile playground >playground.log 2>&1 &")?;
+        shell.wait_for("mysql -h 127.0.0.1 -P 4000 -u root -e 'SELECT 1'")?;
         Ok(shell)
     }
 
