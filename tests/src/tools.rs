@@ -38,7 +38,7 @@ pub fn run(command: &mut Command) -> Result<String> {
 }
 
 /// Compiles the file `source` of the Maven project `project` in `tests/clients` into `target`. Returns the
-/// class path.
+/// class path. `source` may also be an absolute path.
 ///
 /// # Errors
 ///
@@ -60,7 +60,8 @@ pub fn build_java(project: &str, source: &str, target: &Path) -> Result<String> 
     Ok(format!("{}:{jars}", target.display()))
 }
 
-/// Builds the Go program `project` in `tests/clients` into `target`. Returns its path.
+/// Builds the Go program `project` in `tests/clients` into `target`. Returns its path. `project` may also be
+/// an absolute path.
 ///
 /// # Errors
 ///
