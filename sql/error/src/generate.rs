@@ -1,11 +1,11 @@
 //! The macro that generates [`Error`](crate::Error) and its methods from the table of errors.
 
 macro_rules! errors {
-    ($( [is_evaluation = $is_evaluation:literal] $( $(#[$doc:meta])* $name:ident $( { $($field:ident : $ty:ty),* $(,)? } )? => $code:literal, $state:literal, $text:literal; )+ )+) => {
+    ($( [is_evaluation = $is_evaluation:literal] $( $(#[doc = $doc:literal])* $name:ident $( { $($field:ident : $ty:ty),* $(,)? } )? => $code:literal, $state:literal, $text:literal $(, retry = $retry:ident)?; )+ )+) => {
         /// An error of the SQL layer, as reported to the client.
         #[derive(PartialEq)]
         pub enum Error {
-            $($( $(#[$doc])* #[allow(missing_docs)] $name $( { $($field: $ty),* } )?, )+)+
+            $($( $(#[doc = $doc])* #[allow(missing_docs)] $name $( { $($field: $ty),* } )?, )+)+
             /// A condition raised by SIGNAL or RESIGNAL, with its other information items by name.
             Signal { code: u16, state: String, message: String, items: Vec<(&'static str, String)> },
             /// An error that was raised elsewhere, such as by a store's coprocessor or by another server.
@@ -13,6 +13,18 @@ macro_rules! errors {
         }
 
         impl Error {
+            /// All entries, in the order of the table.
+            pub const ENTRIES: &[Entry] = &[$($(
+                Entry {
+                    name: stringify!($name),
+                    code: $code,
+                    sql_state: $state,
+                    template: $text,
+                    description: concat!($($doc),*),
+                    retry: [$(Some(Retry::$retry),)? None][0],
+                },
+            )+)+];
+
             /// MySQL's error number.
             pub fn code(&self) -> u16 {
                 match self {

@@ -4,16 +4,22 @@
 //! its messages are all generated from that entry, so every variant has a number. Numbers from 8000 up have
 //! no MySQL counterpart; they follow other MySQL-compatible distributed databases, such as TiDB.
 //!
+//! The table also generates `docs/reference/errors.md`. An error that can be retried ends with
+//! `, retry = Class`, which names a [`Retry`]. Such an error, and every error with the number 1105 or from 8000
+//! up, has a doc comment for users. Its links are relative to that page.
+//!
 //! Expressions return a `Result` for each value, so the fields of an entry take at most 72 bytes. A crate of
 //! the SQL layer that has its own error type implements the conversion to [`Error`]. The errors of lower
 //! layers are converted here.
 
 #[macro_use]
 mod generate;
+mod entry;
 mod kv;
 pub mod panic;
 mod warning;
 
+pub use entry::{Entry, Retry};
 pub use warning::{Warning, WarningLevel};
 
 /// The result type of the SQL layer.
@@ -22,12 +28,14 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 errors! {
     [is_evaluation = false]
     // Connections, packets, accounts.
-    TooManyConnections => 1040u16, "08004", "Too many connections";
+    /// The node has reached `max_connections`.
+    TooManyConnections => 1040u16, "08004", "Too many connections", retry = Connection;
     BadHandshake => 1043u16, "08S01", "Bad handshake";
     DbAccessDenied { user: String, host: String, db: String } => 1044u16, "42000", "Access denied for user '{user}'@'{host}' to database '{db}'";
     AccessDenied { user: String, host: String, using_password: &'static str } => 1045u16, "28000", "Access denied for user '{user}'@'{host}' (using password: {using_password})";
     UnknownCommand => 1047u16, "08S01", "Unknown command";
-    ServerShutdown => 1053u16, "08S01", "Server shutdown in progress";
+    /// The node is shutting down.
+    ServerShutdown => 1053u16, "08S01", "Server shutdown in progress", retry = Connection;
     NoSuchThread { id: u64 } => 1094u16, "HY000", "Unknown thread id: {id}";
     KillDenied { id: u64 } => 1095u16, "HY000", "You are not owner of thread {id}";
     TableAccessDenied { privilege: Box<str>, user: Box<str>, host: Box<str>, table: Box<str> } => 1142u16, "42000", "{privilege} command denied to user '{user}'@'{host}' for table '{table}'";
@@ -47,8 +55,10 @@ errors! {
     UserOperationFailed { operation: &'static str, users: String } => 1396u16, "HY000", "Operation {operation} failed for {users}";
     PluginNotLoaded { plugin: String } => 1524u16, "HY000", "Plugin '{plugin}' is not loaded";
     SecureTransportRequired => 3159u16, "HY000", "Connections using insecure transport are prohibited while --require_secure_transport=ON.";
-    IdleTimeout => 4031u16, "HY000", "The client was disconnected by the server because of inactivity. See wait_timeout and interactive_timeout for configuring this behavior.";
-    IdleTransaction { seconds: u64 } => 4031u16, "HY000", "The transaction was rolled back and the client disconnected, because it was idle for {seconds} seconds and held back garbage collection. See rutile_idle_transaction_timeout.";
+    /// The connection was idle for longer than `wait_timeout`. Its transaction was rolled back.
+    IdleTimeout => 4031u16, "HY000", "The client was disconnected by the server because of inactivity. See wait_timeout and interactive_timeout for configuring this behavior.", retry = Connection;
+    /// The transaction was idle for longer than `rutile_idle_transaction_timeout`, and was rolled back.
+    IdleTransaction { seconds: u64 } => 4031u16, "HY000", "The transaction was rolled back and the client disconnected, because it was idle for {seconds} seconds and held back garbage collection. See rutile_idle_transaction_timeout.", retry = Connection;
     LocalInfileDisabled => 3948u16, "42000", "Loading local data is disabled; this must be enabled on both the client and server sides";
     FileNotFound { path: String, reason: String } => 13u16, "HY000", "Can't get stat of '{path}' ({reason})";
 
@@ -70,11 +80,14 @@ errors! {
     NonexistingRoutineGrant { user: String, host: String, routine: String } => 1403u16, "42000", "There is no such grant defined for user '{user}' on host '{host}' on routine '{routine}'";
     NonexistingTableGrant { user: String, host: String, table: String } => 1147u16, "42000", "There is no such grant defined for user '{user}' on host '{host}' on table '{table}'";
     Syntax => 1149u16, "42000", "You have an error in your SQL syntax; check the manual that corresponds to your MySQL server version for the right syntax to use";
-    TooManyUserConnections { user: String } => 1203u16, "42000", "User {user} already has more than 'max_user_connections' active connections";
+    /// The account has reached `max_user_connections`.
+    TooManyUserConnections { user: String } => 1203u16, "42000", "User {user} already has more than 'max_user_connections' active connections", retry = Connection;
     TooBigSelect => 1104u16, "42000", "The SELECT would examine more than MAX_JOIN_SIZE rows; check your WHERE and use SET SQL_BIG_SELECTS=1 or SET MAX_JOIN_SIZE=# if the SELECT is okay";
     PasswordTooLong { bytes_max: usize } => 1819u16, "HY000", "Your password does not satisfy the current policy requirements: it is longer than {bytes_max} bytes";
     OptionUsedTwice { option: &'static str } => 1225u16, "HY000", "Option '{option}' used twice in statement";
-    UserLimitReached { user: String, resource: String, max: u64 } => 1226u16, "42000", "User '{user}' has exceeded the '{resource}' resource (current value: {max})";
+    /// The account has reached one of its limits, such as `MAX_QUERIES_PER_HOUR` or, at login,
+    /// `MAX_USER_CONNECTIONS`. A retry succeeds only once the account uses less.
+    UserLimitReached { user: String, resource: String, max: u64 } => 1226u16, "42000", "User '{user}' has exceeded the '{resource}' resource (current value: {max})", retry = Statement;
     RevokeGrants => 1269u16, "HY000", "Can't revoke all privileges for one or more of the requested users";
     CantCreateUserWithGrant => 1410u16, "42000", "You are not allowed to create a user with GRANT";
     WrongStringLength { text: String, what: &'static str, max: usize } => 1470u16, "HY000", "String '{text}' is too long for {what} (should be no longer than {max})";
@@ -198,6 +211,7 @@ errors! {
     TooManyPlaceholders => 1390u16, "HY000", "Prepared statement contains too many placeholders";
     TooManyPrepared { max: u64 } => 1461u16, "42000", "Can't create more than max_prepared_stmt_count statements (current value: {max})";
     NoOpenCursor { id: u32 } => 1421u16, "HY000", "The statement ({id}) has no open cursor.";
+    /// The parts of a parameter that the client has sent add up to more than `max_allowed_packet`.
     LongDataTooLarge => 1105u16, "HY000", "Parameter of prepared statement which is set through mysql_send_long_data() is longer than 'max_allowed_packet' bytes";
 
     // Databases, tables, columns, indexes.
@@ -528,20 +542,26 @@ errors! {
     IncorrectVariableScope { name: String, scope: &'static str } => 1238u16, "HY000", "Variable '{name}' is a {scope} variable";
     VariableNotPersisted { name: String } => 3615u16, "HY000", "Variable {name} does not exist in persisted config file";
     PersistOnlyAccessDenied => 3630u16, "42000", "Access denied; you need SYSTEM_VARIABLES_ADMIN and PERSIST_RO_VARIABLES_ADMIN privileges for this operation";
-    ServerOfflineMode => 3032u16, "HY000", "The server is currently in offline mode";
+    /// `offline_mode` is on. Logins succeed again once an administrator turns it off.
+    ServerOfflineMode => 3032u16, "HY000", "The server is currently in offline mode", retry = Connection;
     InitConnectFailed { id: u64, db: Box<str>, user: String, host: String } => 1184u16, "08S01", "Aborted connection {id} to db: '{db}' user: '{user}' host: '{host}' (init_connect command failed)";
     InvalidCast { to: &'static str } => 3998u16, "HY000", "Cannot cast value to {to}.";
     UnknownKeyCache { name: String } => 1284u16, "HY000", "Unknown key cache '{name}'";
 
     // Transactions and execution.
-    LockWaitTimeout => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction";
-    Deadlock => 1213u16, "40001", "Deadlock found when trying to get lock; try restarting transaction";
-    /// A lock of the transaction was lost or expired. It is rolled back like a deadlock victim, and has the
-    /// same number so that applications retry it.
-    LockLost => 1213u16, "40001", "A lock that the transaction held was lost; try restarting transaction";
-    /// The session has moved to another server, without its transaction.
-    TransactionLost => 1213u16, "40001", "The server of the transaction was lost; try restarting transaction";
-    /// A proxy or one of its sessions is refused.
+    /// A row lock was not granted within `innodb_lock_wait_timeout`, or a table lock within
+    /// `lock_wait_timeout`.
+    LockWaitTimeout => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction", retry = Statement;
+    /// The transaction was chosen as the victim of a deadlock, and was rolled back.
+    Deadlock => 1213u16, "40001", "Deadlock found when trying to get lock; try restarting transaction", retry = Transaction;
+    /// A lock of the transaction was lost or has expired, usually because a node failed or stalled. The
+    /// transaction was rolled back, like the victim of a deadlock.
+    LockLost => 1213u16, "40001", "A lock that the transaction held was lost; try restarting transaction", retry = Transaction;
+    /// The [proxy](../operating/proxy.md) has moved the session to another node. The transaction was rolled
+    /// back.
+    TransactionLost => 1213u16, "40001", "The server of the transaction was lost; try restarting transaction", retry = Transaction;
+    /// A node has refused a [proxy](../operating/proxy.md) or one of its sessions. The message gives the
+    /// reason.
     ProxyRefused { reason: String } => 1105u16, "HY000", "{reason}";
     QueryInterrupted => 1317u16, "70100", "Query execution was interrupted";
     TransactionInProgress => 1568u16, "25001", "Transaction characteristics can't be changed while a transaction is in progress";
@@ -554,43 +574,70 @@ errors! {
     XaWrongState { state: &'static str } => 1399u16, "XAE07", "XAER_RMFAIL: The command cannot be executed when global transaction is in the  {state} state";
     XaOutside => 1400u16, "XAE09", "XAER_OUTSIDE: Some work is done outside global transaction";
     XaBranchError => 1401u16, "XAE03", "XAER_RMERR: Fatal error occurred in the transaction branch - check your data for consistency";
-    XaRolledBack => 1402u16, "XA100", "XA_RBROLLBACK: Transaction branch was rolled back";
+    /// The XA branch could not be prepared or committed, and was rolled back.
+    XaRolledBack => 1402u16, "XA100", "XA_RBROLLBACK: Transaction branch was rolled back", retry = Transaction;
     XaDuplicateXid => 1440u16, "XAE08", "XAER_DUPID: The XID already exists";
-    XaDeadlock => 1614u16, "XA102", "XA_RBDEADLOCK: Transaction branch was rolled back: deadlock was detected";
-    XaRetry => 3197u16, "HY000", "The resource manager is not able to commit the transaction branch at this time. Please retry later.";
+    /// The XA branch was rolled back after error 1213. End it with `XA ROLLBACK`.
+    XaDeadlock => 1614u16, "XA102", "XA_RBDEADLOCK: Transaction branch was rolled back: deadlock was detected", retry = Transaction;
+    /// The prepared XA branch could not be decided at this moment, and is still prepared. Repeat `XA COMMIT`
+    /// or `XA ROLLBACK`.
+    XaRetry => 3197u16, "HY000", "The resource manager is not able to commit the transaction branch at this time. Please retry later.", retry = Statement;
     XaTemporaryTable => 4091u16, "HY000", "XA: Temporary tables cannot be accessed inside XA transactions when xa_detach_on_prepare=ON";
     ReadOnlyTransaction => 1792u16, "25006", "Cannot execute statement in a READ ONLY transaction.";
     QueryTimeout => 3024u16, "HY000", "Query execution was interrupted, maximum statement execution time exceeded";
-    LockNowait => 3572u16, "HY000", "Statement aborted because lock(s) could not be acquired immediately and NOWAIT is set.";
-    /// A row exceeds the stores' limit for a Raft entry.
+    /// A locking read with `NOWAIT` met a locked row.
+    LockNowait => 3572u16, "HY000", "Statement aborted because lock(s) could not be acquired immediately and NOWAIT is set.", retry = Statement;
+    /// A row is larger than the stores accept in one Raft entry. See the [size
+    /// limits](../guides/tuning.md#size-limits).
     RowTooLargeForStore { bytes: u64 } => 8025u16, "HY000", "Row is too large for the store: {bytes} bytes exceed its maximum Raft entry size";
     /// A primary key or an index entry exceeds TiKV's `storage.max-key-size`.
     KeyTooLargeForStore { bytes: u64, limit_bytes: u64 } => 1071u16, "42000", "Specified key was too long for the store: it is {bytes} bytes when encoded, and max-key-size is {limit_bytes} bytes";
-    /// This server has no schema lease or cannot load the catalog, so the schema may have changed without it.
-    SchemaOutOfDate => 8027u16, "HY000", "Information schema is out of date: this server could not renew its schema lease or load the catalog";
-    /// The table's definition changed during the transaction, which must be retried.
-    TableDefinitionChanged => 1412u16, "HY000", "Table definition has changed, please retry transaction";
-    TableChanging => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction";
-    /// A table changed between planning and commit. The statement can be retried.
-    SchemaChanged => 8028u16, "HY000", "Information schema is changed during the execution of the statement. Try again";
-    /// The statement exceeded its own memory quota or the server-wide quota.
+    /// The node has no schema lease or cannot load the catalog, usually because it has lost contact with the
+    /// majority. Another node may be able to run the statement.
+    SchemaOutOfDate => 8027u16, "HY000", "Information schema is out of date: this server could not renew its schema lease or load the catalog", retry = Statement;
+    /// A table was created, rebuilt or repartitioned after the snapshot of the transaction was taken. The
+    /// transaction is still open, but cannot read that table.
+    TableDefinitionChanged => 1412u16, "HY000", "Table definition has changed, please retry transaction", retry = Transaction;
+    /// A schema change or a table lock kept the statement from using a table.
+    TableChanging => 1205u16, "HY000", "Lock wait timeout exceeded; try restarting transaction", retry = Statement;
+    /// The definition of a table changed between the start of a statement and its commit. Nothing was
+    /// committed.
+    SchemaChanged => 8028u16, "HY000", "Information schema is changed during the execution of the statement. Try again", retry = Transaction;
+    /// The statement cannot spill, and has exceeded `rutile_mem_quota_query` or the quota of its account,
+    /// resource group or server. See the [memory limits](../guides/tuning.md#memory-limits).
     MemoryQuotaExceeded => 8175u16, "HY000", "Your query has been cancelled due to exceeding the allowed memory limit for a single SQL query. Please try narrowing your query scope or increase rutile_mem_quota_query and try again.";
+    /// The statement would exceed a [limit on definitions](../operating/sizing.md#limits-on-definitions).
     DefinitionLimitReached { scope: String, bytes: usize, variable: &'static str, bytes_max: usize } => 9180u16, "HY000", "The definitions of {scope} would take {bytes} bytes of memory, but {variable} allows {bytes_max}. Drop tables, views or stored programs, or raise that global variable";
+    /// Open transactions keep so many earlier definitions in memory that a [limit on
+    /// definitions](../operating/sizing.md#limits-on-definitions) is exceeded.
     OldDefinitionsInUse { bytes: usize, variable: &'static str } => 9180u16, "HY000", "Sessions still hold {bytes} bytes of dropped or replaced definitions, which is more than {variable} allows. End old transactions and idle sessions, or raise that global variable";
-    ServerMemoryExceeded => 8176u16, "HY000", "Your query has been cancelled because the server is running out of memory and this query is using the most. Please try narrowing your query scope or try again later.";
-    /// The response to a commit was lost, so the client must check the outcome before retrying. The
-    /// connection is closed, so that this cannot be mistaken for a failed statement in a transaction that is
-    /// still open.
-    ResultUndetermined => 1105u16, "HY000", "result undetermined: the transaction may or may not have been committed";
+    /// The process was close to its `memory-limit`, and cancelled its largest statement.
+    ServerMemoryExceeded => 8176u16, "HY000", "Your query has been cancelled because the server is running out of memory and this query is using the most. Please try narrowing your query scope or try again later.", retry = Statement;
+    /// The node sent a commit to the stores, but did not learn the result. It then closes the connection, so
+    /// that the error cannot be mistaken for a failed statement in a transaction that is still open. After a
+    /// schema change, the connection may stay open.
+    ResultUndetermined => 1105u16, "HY000", "result undetermined: the transaction may or may not have been committed", retry = UnknownOutcome;
+    /// The SQL server refuses to start on a [TiKV cluster](../operating/tikv.md) that TiDB uses.
     ForeignData { key: String } => 1105u16, "HY000", "This TiKV cluster holds TiDB's data (key {key}), which Rutile would destroy; give Rutile a cluster of its own";
+    /// The cluster or a table is in a [format from before
+    /// 0.5.0](../operating/upgrades.md#data-from-before-050).
     OldData { subject: String } => 1105u16, "HY000", "{subject} comes from a release before 0.5.0, whose data is not supported; dump it with Rutile 0.5.0, and load the dump";
+    /// The [upgrade](../operating/upgrades.md#finalize-an-upgrade) cannot be finalized yet, for example
+    /// because a process still runs the older release.
     UpgradeRefused { reason: String } => 9170u16, "HY000", "The upgrade cannot be finalized: {reason}";
-    ServerUnreachable { address: String, reason: String } => 1105u16, "HY000", "The SQL server at {address} is unreachable: {reason}";
-    PdUnavailable { reason: String } => 9001u16, "HY000", "Placement driver is unavailable: {reason}";
-    RegionUnavailable { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}";
-    DiskFull { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}";
-    /// An optimistic transaction conflicted with another transaction. The client may retry it.
-    WriteConflict { detail: String } => 9007u16, "HY000", "Write conflict, {detail} [try again later]";
+    /// Another SQL server did not answer. A `KILL` of one of its connections may still take effect. As a
+    /// warning, it means that the rows of that server are missing from a monitoring table.
+    ServerUnreachable { address: String, reason: String } => 1105u16, "HY000", "The SQL server at {address} is unreachable: {reason}", retry = UnknownOutcome;
+    /// The placement driver (PD) had no reachable leader for as long as the statement waited.
+    PdUnavailable { reason: String } => 9001u16, "HY000", "Placement driver is unavailable: {reason}", retry = Statement;
+    /// A region had no reachable leader for as long as the statement waited. `rutile doctor` shows the cause.
+    RegionUnavailable { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}", retry = Statement;
+    /// A store refuses writes because its disk is full. A retry succeeds only once it has space again.
+    DiskFull { reason: String } => 9005u16, "HY000", "Region is unavailable: {reason}", retry = Statement;
+    /// An optimistic transaction met the write of another transaction, or an autocommit statement met
+    /// conflicts in all of its attempts. A read of row versions that garbage collection has removed also
+    /// fails with this error.
+    WriteConflict { detail: String } => 9007u16, "HY000", "Write conflict, {detail} [try again later]", retry = Transaction;
     TableNotLockedForWrite { table: String } => 1099u16, "HY000", "Table '{table}' was locked with a READ lock and can't be updated";
     TableNotLocked { table: String } => 1100u16, "HY000", "Table '{table}' was not locked with LOCK TABLES";
     WrongLockOfSystemTable => 1428u16, "HY000", "You can't combine write-locking of system tables with other tables or lock types";
@@ -598,63 +645,119 @@ errors! {
     TooManyRows => 1172u16, "42000", "Result consisted of more than one row";
     LockOrActiveTransaction => 1192u16, "HY000", "Can't execute the given command because you have active locked tables or an active transaction";
     CantUpdateWithReadlock => 1223u16, "HY000", "Can't execute the query because you have a conflicting read lock";
+    /// The time in `AS OF TIMESTAMP` cannot be read, for example because it is older than
+    /// `rutile_history_retention`. See [Undo mistakes](../guides/undo.md).
     InvalidAsOfTimestamp { reason: String } => 8135u16, "HY000", "invalid as of timestamp: {reason}";
 
     // Administration: DDL jobs, backup, recovery, consistency checks and plan bindings.
     NamesDifferInCase { name: String, earlier: String } => 1050u16, "42S01", "'{name}' and '{earlier}' differ only in letter case, so they would be the same object here: rename one of them";
     RestoredTableExists { db: String, table: String } => 1050u16, "42S01", "Table '{db}.{table}' already exists: drop it, or restore AS another name";
+    /// The two statements of `CREATE BINDING` differ in more than their hints.
     BindingStatementsDiffer => 1105u16, "HY000", "A binding's two statements must be the same but for their hints";
+    /// A note of `EXPLAIN`: the statement keeps its [plan baseline](../guides/tuning.md#plan-baselines).
     ExplainsBaseline => 1105u16, "HY000", "This is the plan of the statement's baseline. The latest statistics give another plan, which replaces it once it proves faster; see rutile_keep_plans";
+    /// A note of `EXPLAIN`: the plan comes from the plan cache.
     ExplainsCachedPlan => 1105u16, "HY000", "This is the statement's cached plan, which was chosen for similar values";
+    /// The [recycle bin](../guides/undo.md#the-recycle-bin) has no such entry, or the account may not see it.
     NotInRecycleBin { object: String } => 1105u16, "HY000", "Can't find {object} in the recycle bin: see SHOW RECYCLEBIN, which lists all entries only with the global SELECT privilege";
+    /// The digest in a statement about a [plan binding](../guides/tuning.md#plan-bindings) is malformed.
     InvalidBindingDigest { digest: String } => 1105u16, "HY000", "'{digest}' is not a valid digest: see SHOW BINDINGS";
+    /// A [backup, restore](../operating/backup.md) or [export](../guides/export.md) has failed. The message
+    /// gives the reason.
     BackupFailed { operation: &'static str, reason: String } => 8124u16, "HY000", "{operation}: {reason}";
+    /// [Row expiry](../guides/row-expiry.md) needs a `DATE`, `DATETIME` or `TIMESTAMP` column.
     TtlColumnType { column: String } => 8148u16, "HY000", "Field '{column}' is of a not supported type for TTL config, expect DATETIME, DATE or TIMESTAMP";
+    /// The `TTL` option of the table uses the column. Run `ALTER TABLE … REMOVE TTL` first.
     TtlColumnNeeded { column: String } => 8149u16, "HY000", "Cannot drop column '{column}': needed in TTL config";
+    /// An option of row expiry, such as `TTL_ENABLE`, needs the `TTL` option.
     TtlOptionWithoutTtl { option: &'static str } => 8150u16, "HY000", "Cannot set {option} on a table without TTL config";
+    /// The rows of a temporary table cannot expire.
     TtlOnTemporaryTable => 8151u16, "HY000", "Set TTL for temporary table is not allowed";
+    /// The rows of a table that a foreign key references cannot expire.
     TtlOnParentTable => 8152u16, "HY000", "Set TTL for a table referenced by foreign key is not allowed";
+    /// [`FLASHBACK TRANSACTION`](../guides/undo.md#undo-one-transaction) has changed nothing. The message
+    /// names the first obstacle.
     CannotUndo { id: u64, reason: String } => 9130u16, "HY000", "Cannot undo transaction {id}: {reason}";
+    /// A warning of `FLASHBACK TRANSACTION … SKIP CONFLICTS`: a row has changed since, and was left as it is.
     ConflictSkipped { conflict: String } => 9131u16, "HY000", "Skipped a conflict in {conflict}";
+    /// The bounds or the number of regions in [`SPLIT TABLE`](../guides/hot-spots.md) are invalid.
     InvalidSplit { reason: String } => 8212u16, "HY000", "Failed to split region ranges: {reason}";
+    /// A [schema change](../guides/schema-changes.md) was given up, because each server that ran it stopped.
     DdlJobInterrupted { times: u32 } => 8214u16, "HY000", "Cancelled DDL job: its server stopped {times} times before the job made progress; check the servers' logs and memory";
+    /// The job of the statement was cancelled, for example with `ADMIN CANCEL DDL JOBS`.
     CancelledDdlJob => 8214u16, "HY000", "Cancelled DDL job";
+    /// A column or a value breaks a rule of [`AUTO_RANDOM`](../guides/hot-spots.md).
     InvalidAutoRandom { reason: String } => 8216u16, "HY000", "Invalid auto random: {reason}";
+    /// `ADMIN CHECK TABLE` has found an index that disagrees with the rows of its table.
     DataInconsistent { table: String, index: String, fault: String } => 8223u16, "HY000", "data inconsistency in table: {table}, index: {index}: {fault}";
+    /// No job has this id. `ADMIN SHOW DDL JOBS` lists the jobs.
     DdlJobNotFound { id: i64 } => 8224u16, "HY000", "DDL Job:{id} not found";
+    /// `ADMIN CANCEL DDL JOBS` names a job that has ended.
     CancelFinishedDdlJob { id: i64 } => 8225u16, "HY000", "This job:{id} is finished, so can't be cancelled";
+    /// `ADMIN CANCEL DDL JOBS` names a job that can no longer be rolled back.
     CannotCancelDdlJob { id: i64 } => 8226u16, "HY000", "This job:{id} is almost finished, can't be cancelled now";
+    /// `ADMIN PAUSE DDL JOBS` names a job whose pause would keep writes to its table waiting.
     CannotPauseBlockingDdlJob { id: i64 } => 8260u16, "HY000", "Job [{id}] can't be paused: it is blocking writes to its table";
+    /// `ADMIN PAUSE DDL JOBS` names a job that is being rolled back or is almost done.
     CannotPauseDdlJob { id: i64, state: &'static str } => 8260u16, "HY000", "Job [{id}] can't be paused: it is {state}";
+    /// A job that has ended cannot be paused, resumed or altered.
     DdlJobFinished { id: i64, done: &'static str } => 8260u16, "HY000", "Job [{id}] can't be {done}: it is finished";
+    /// `ADMIN RESUME DDL JOBS` names a job that is not paused.
     CannotResumeDdlJob { id: i64 } => 8261u16, "HY000", "Job [{id}] can't be resumed: it is not paused";
 
     // Conditions reported only as warnings or notes.
     OptimizerHintSyntax { near: String, line: usize } => 1064u16, "42000", "Optimizer hint syntax error near '{near}' at line {line}";
     LastAdministrator { account: String } => 1396u16, "HY000", "Cannot remove {account}, the last administrator. First create another account, such as 'root'@'localhost', and GRANT ALL ON *.* to it WITH GRANT OPTION";
     GrantTableInTransaction => 1179u16, "25000", "A deletion from a grant table cannot be rolled back, so it is not allowed in a transaction, stored function or trigger. Run it with autocommit on, or use REVOKE or DROP USER";
+    /// A warning: the statement has changed a temporary table that hides the grant table.
     GrantTableIsCopy { table: &'static str } => 1105u16, "HY000", "No account was changed, because this session has a private copy of mysql.{table}. Use REVOKE or DROP USER";
+    /// A note: a write to a time zone table, such as one by `mysql_tzinfo_to_sql`, was ignored.
     TimeZonesBuiltIn => 1105u16, "HY000", "Time zones are built in and need not be loaded; the time zone tables were not changed";
+    /// A warning: an account in the rows written to the grant tables could not be imported.
     AccountSkipped { account: String, reason: String } => 1105u16, "HY000", "Account {account} was skipped: {reason}";
+    /// A warning: imported or restored accounts have [partial
+    /// revokes](../operating/security.md#partial-revokes).
     PartialRevokesEnabled => 1105u16, "HY000", "partial_revokes was turned on, because the new accounts depend on it; '%' and '_' in database grants are no longer wildcards";
+    /// A warning of `RESTORE`: the restored state is older than the requested time.
     EarlierBackupRestored { time: String } => 1105u16, "HY000", "No log backup covers the requested time; restoring the backup taken at {time}";
+    /// A warning: a trigger, routine or event was left out, because another one has its name.
     ProgramNotRestored { kind: &'static str, name: String } => 1105u16, "HY000", "{kind} {name} is not restored because the name is in use";
+    /// A warning: a table was restored without one of its foreign keys.
     ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";
+    /// A warning: an object in a [clone](../guides/clones.md) or another copy still refers to something
+    /// outside that copy.
     CopyReachesOutside { kind: &'static str, name: String, uses: String } => 9140u16, "HY000", "{kind} {name} may affect the original or other data outside the copy: it uses {uses}";
+    /// A warning: a clone or a restore has left an object out, such as an invalid view.
     ObjectLeftOut { object: String, reason: String } => 9141u16, "HY000", "{object} is left out because {reason}";
+    /// A [clone](../guides/clones.md) has failed. The message gives the reason.
     CloneFailed { reason: String } => 9142u16, "HY000", "The clone cannot be completed: {reason}";
+    /// The warnings of a clone, as its job records them.
     CloneHasWarnings { warnings: String } => 9143u16, "HY000", "The clone was completed with warnings: {warnings}";
+    /// A warning: [row expiry](../guides/row-expiry.md) is off in a copied or recovered table, so that its
+    /// old rows are not deleted at once.
     TtlDisabled { table: String } => 1105u16, "HY000", "Row expiry of table '{table}' is disabled; enable it with ALTER TABLE ... TTL_ENABLE = 'ON'";
+    /// A warning of `RESTORE`: an event from another cluster does not run until it is enabled.
     EventDisabled { event: String } => 1105u16, "HY000", "Event {event} is disabled, because the backup is of another cluster; start it with ALTER EVENT {event} ENABLE";
-    /// `rutile restore` prints the text after the first colon as a statement.
+    /// A warning of `RESTORE`: a global variable had another value in the cluster of the backup. `rutile
+    /// restore` prints the text after the first colon as a statement.
     SettingDiffers { statement: String } => 9145u16, "HY000", "A setting differs from that of the backup's cluster. To adopt it: {statement}";
+    /// A warning of `RESTORE`: the global variables could not be compared with those of the backup's cluster.
     SettingsUnknown => 9146u16, "HY000", "The backup does not record the global settings of its cluster. Compare time_zone, sql_mode and the others by hand";
+    /// A warning of `BACKUP`: the changes since the last backup can no longer be read, so this backup is a
+    /// full one.
     FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS; a full disk also releases them)";
+    /// A warning of `BACKUP` after a [late commit](../operating/monitoring.md#late-commits).
     FullBackupAfterIncident => 1105u16, "HY000", "Taking a full backup: the earlier backups may lack a transaction";
+    /// A warning of `BACKUP` after a [recovery from the loss of a
+    /// majority](../operating/backup.md#after-a-recovery).
     FullBackupAfterRecovery { time: String } => 1105u16, "HY000", "Taking a full backup: the cluster was recovered. The earlier timeline can be restored AS OF any time up to {time}";
+    /// A warning of `RESTORE`: the restored time follows a [late
+    /// commit](../operating/monitoring.md#late-commits).
     IncompleteBackupRestored { time: String } => 1105u16, "HY000", "The backup may lack a transaction that committed at {time}; earlier times are complete";
-    /// A change feed has a gap, so its consumer must not continue.
+    /// A [late commit](../operating/monitoring.md#late-commits) has left a gap in a change feed, so its
+    /// consumer must not continue.
     LateCommit { commit_ts: u64, resolved_ts: u64 } => 1105u16, "HY000", "A transaction is missing from the change feed: it committed at timestamp {commit_ts} after {resolved_ts} was resolved";
+    /// A warning of `BACKUP`: it has completed an earlier backup, which holds the state of the given time.
     InterruptedBackupResumed { time: String } => 1105u16, "HY000", "Resumed the interrupted backup of {time}";
     AutoConvert { column: String, from: String, to: String } => 1246u16, "HY000", "Converting column '{column}' from {from} to {to}";
     UsingOtherHandler { engine: String, table: String } => 1266u16, "HY000", "Using storage engine {engine} for table '{table}'";
@@ -695,10 +798,14 @@ errors! {
     ResourceGroupExists { name: String } => 3650u16, "HY000", "Resource Group '{name}' exists";
     InvalidThreadPriority { priority: i64, kind: &'static str, name: String, min: i64, max: i64 } => 3654u16, "HY000", "Invalid thread priority value {priority} for {kind} resource group {name}. Allowed range is [{min}, {max}].";
     DefaultResourceGroup { operation: &'static str } => 3655u16, "HY000", "{operation} operation is disallowed on default resource groups.";
-    AccountLimitReached { limit: &'static str, max: u64 } => 1226u16, "42000", "The account has exceeded the '{limit}' resource (current value: {max}). An administrator can raise it in the ACCOUNT_LIMIT of the account's resource group";
+    /// The account has reached one of its [account limits](../guides/tuning.md#account-limits). A retry
+    /// succeeds only once the account uses less.
+    AccountLimitReached { limit: &'static str, max: u64 } => 1226u16, "42000", "The account has exceeded the '{limit}' resource (current value: {max}). An administrator can raise it in the ACCOUNT_LIMIT of the account's resource group", retry = Statement;
     ResourceGroupBusy { name: String } => 3656u16, "HY000", "Resource group {name} is busy.";
     ResourceGroupDisabled { name: String } => 3657u16, "HY000", "Resource group {name} is disabled.";
     SystemResourceGroup { name: String, id: u64 } => 3661u16, "HY000", "Unable to bind resource group {name} with thread id ({id}).(System resource group can't be applied to user thread.).";
+    /// The statement ran for longer than the `QUERY_LIMIT` of its [resource
+    /// group](../guides/tuning.md#resource-groups), or the `STATEMENT_TIMEOUT` of its account.
     RunawayQuery => 8253u16, "HY000", "Query execution was interrupted, identified as runaway query";
     ResourceGroupNotExists { name: String } => 3651u16, "HY000", "Resource Group '{name}' does not exist.";
     UserReferencedAsDefiner { user: String, object: &'static str } => 4005u16, "HY000", "User {user} is referenced as a definer account in {object}.";
@@ -748,7 +855,8 @@ errors! {
     IllegalFrame { window: String } => 3586u16, "HY000", "Window '{window}': frame start or end is negative, NULL or of non-integral type";
     WrongLockName { name: String } => 3057u16, "42000", "Incorrect user-level lock name '{name}'. The name is empty, NULL, or can not be expressed in the current character-set.";
     TooLongLockName { name: String } => 4163u16, "42000", "User-level lock name '{name}' should not exceed 64 characters.";
-    LockDeadlock => 3058u16, "HY000", "Deadlock found when trying to get user-level lock; try rolling back transaction/releasing locks and restarting lock acquisition.";
+    /// `GET_LOCK()` would have deadlocked. Release the named locks of the session before the retry.
+    LockDeadlock => 3058u16, "HY000", "Deadlock found when trying to get user-level lock; try rolling back transaction/releasing locks and restarting lock acquisition.", retry = Statement;
     /// `kind` is FUNCTION, PROCEDURE or SAVEPOINT.
     DoesNotExist { kind: &'static str, name: String } => 1305u16, "42000", "{kind} {name} does not exist";
 
@@ -884,6 +992,8 @@ errors! {
     // Encryption and compression.
     InvalidEncryptionOption => 3184u16, "HY000", "Invalid encryption option.";
     MasterKeyNotFound => 3185u16, "HY000", "Can't find master key from keyring, please check in the server log if a keyring is loaded and initialized successfully.";
+    /// Not every process uses [encryption at rest](../operating/encryption.md), or a rotation of the master
+    /// key did not reach them all. As a warning, it means that a backup of encrypted data is not encrypted.
     EncryptionIncomplete { reason: String } => 9160u16, "HY000", "Encryption at rest: {reason}";
     InvalidKdfName => 3235u16, "HY000", "KDF method name is not valid. Please use hkdf or pbkdf2_hmac method name";
     InvalidKdfIterations => 3236u16, "HY000", "For KDF method pbkdf2_hmac iterations value less than 1000 or more than 65535 is not allowed due to security reasons. Please provide iterations >= 1000 and iterations < 65535";
@@ -900,7 +1010,9 @@ errors! {
     NativeFunctionRejected { name: String } => 3566u16, "HY000", "Access to native function '{name}' is rejected.";
     DayNumberOutOfRange { number: i64 } => 6527u16, "HY000", "DATE value is out of range in 'from_days({number})'";
     MalformedGtidSet { detail: String } => 1772u16, "HY000", "Malformed GTID set specification '{detail}'.";
+    /// As in MySQL, the XPath argument of `ExtractValue()` and `UpdateXML()` must be a constant.
     XPathNotConstant => 1105u16, "HY000", "Only constant XPATH queries are supported";
+    /// As in MySQL, an XPath expression is malformed or not supported.
     InvalidXPath { message: String } => 1105u16, "HY000", "{message}";
     DeprecatedDelimiter { sign: char, position: usize, value: String, row: u64, standard: char } => 4095u16, "HY000", "Delimiter '{sign}' in position {position} in datetime value '{value}' at row {row} is deprecated. Prefer the standard '{standard}'.";
     SuperfluousDelimiter { sign: char, position: usize, value: String, row: u64 } => 4096u16, "HY000", "Delimiter '{sign}' in position {position} in datetime value '{value}' at row {row} is superfluous and is deprecated. Please remove.";
@@ -908,8 +1020,9 @@ errors! {
     NotSupported { feature: String } => 1235u16, "42000", "This version of MySQL doesn't yet support '{feature}'";
     SubqueryNotOneRow => 1242u16, "21000", "Subquery returns more than 1 row";
     RecursionTooDeep { steps: u64 } => 3636u16, "HY000", "Recursive query aborted after {steps} iterations. Try increasing @@cte_max_recursion_depth to a larger value.";
+    /// Stored or received bytes cannot be decoded. Run `rutile doctor --verify`.
     Corrupt { what: String } => 1105u16, "HY000", "Corrupt encoded value: {what}";
-    /// A bug or unexpected input, described by `message`.
+    /// A bug, or a failure that has no error of its own. The message describes it.
     Internal { message: String } => 1105u16, "HY000", "{message}";
 }
 

@@ -18,8 +18,12 @@ pub fn is_aggregate(name: &str) -> bool {
     AGGREGATE.iter().any(|aggregate| aggregate.eq_ignore_ascii_case(name))
 }
 
+/// The names of the functions that the binder resolves itself.
+pub const REWRITTEN: &[&str] = &["adddate", "any_value", "grouping", "name_const", "subdate"];
+
+/// The names of the aggregate functions.
 #[rustfmt::skip]
-const AGGREGATE: &[&str] = &[
+pub const AGGREGATE: &[&str] = &[
     "count", "sum", "avg", "min", "max", "group_concat", "bit_and", "bit_or", "bit_xor", "std", "stddev",
     "stddev_pop", "stddev_samp", "variance", "var_pop", "var_samp", "json_arrayagg", "json_objectagg",
     "st_collect",

@@ -1,5 +1,5 @@
 //! Definitions of all system variables: name, scopes, type and default. Names and defaults are MySQL's unless
-//! a comment says otherwise.
+//! a comment says otherwise, or the variable has a description.
 
 use std::sync::LazyLock;
 
@@ -105,9 +105,16 @@ pub struct Variable {
     pub default: &'static str,
     /// The variable cannot be changed with SET.
     pub read_only: bool,
+    /// The meaning and unit of a variable that MySQL lacks, for `docs/reference/variables.md`. It is Markdown,
+    /// with links relative to that page. Empty for MySQL's variables.
+    pub description: &'static str,
 }
 
 impl Variable {
+    const fn described(self, description: &'static str) -> Variable {
+        Variable { description, ..self }
+    }
+
     /// Returns whether each server has its own global value, because it is a path or a memory size. Addresses
     /// are read-only.
     pub fn is_per_node(&self) -> bool {
@@ -128,20 +135,25 @@ impl Variable {
 }
 
 const fn both(name: &'static str, kind: VariableKind, default: &'static str) -> Variable {
-    Variable { name, scopes: Scopes::Both, kind, default, read_only: false }
+    Variable { name, scopes: Scopes::Both, kind, default, read_only: false, description: "" }
 }
 
 const fn global(name: &'static str, kind: VariableKind, default: &'static str) -> Variable {
-    Variable { name, scopes: Scopes::Global, kind, default, read_only: false }
+    Variable { scopes: Scopes::Global, ..both(name, kind, default) }
 }
 
 const fn session(name: &'static str, kind: VariableKind, default: &'static str) -> Variable {
-    Variable { name, scopes: Scopes::Session, kind, default, read_only: false }
+    Variable { scopes: Scopes::Session, ..both(name, kind, default) }
 }
 
 /// Defines a read-only global variable.
 const fn fixed(name: &'static str, kind: VariableKind, default: &'static str) -> Variable {
-    Variable { name, scopes: Scopes::Global, kind, default, read_only: true }
+    Variable { read_only: true, ..global(name, kind, default) }
+}
+
+/// Defines a read-only session variable.
+const fn reported(name: &'static str, kind: VariableKind, default: &'static str) -> Variable {
+    Variable { read_only: true, ..session(name, kind, default) }
 }
 
 use VariableKind::{
@@ -155,7 +167,9 @@ const YEAR_SECONDS: u64 = 31_536_000;
 /// All system variables, in alphabetical order.
 pub const VARIABLES: &[Variable] = &[
     global("activate_all_roles_on_login", Bool, "OFF"),
-    both("allow_auto_random_explicit_insert", Bool, "ON"),
+    both("allow_auto_random_explicit_insert", Bool, "ON").described(
+        "Whether an `INSERT` may give the value of an [`AUTO_RANDOM`](../guides/hot-spots.md) column.",
+    ),
     global("authentication_policy", FixedText, "*,,"),
     both("auto_increment_increment", UInt(1, 65_535), "1"),
     both("auto_increment_offset", UInt(1, 65_535), "1"),
@@ -310,22 +324,10 @@ pub const VARIABLES: &[Variable] = &[
     global("key_buffer_size", ANY, "8388608"),
     fixed("large_files_support", Bool, "ON"),
     session("last_insert_id", ANY, "0"),
-    // Not in MySQL: whether the previous statement's plan used a binding, and whether it came from a plan
-    // cache.
-    Variable {
-        name: "last_plan_from_binding",
-        scopes: Scopes::Session,
-        kind: Bool,
-        default: "OFF",
-        read_only: true,
-    },
-    Variable {
-        name: "last_plan_from_cache",
-        scopes: Scopes::Session,
-        kind: Bool,
-        default: "OFF",
-        read_only: true,
-    },
+    reported("last_plan_from_binding", Bool, "OFF")
+        .described("Whether the previous statement used a [plan binding](../guides/tuning.md#plan-bindings)."),
+    reported("last_plan_from_cache", Bool, "OFF")
+        .described("Whether the plan of the previous statement came from the plan cache."),
     both("lc_messages", Text, "en_US"),
     both("lc_time_names", Locale, "en_US"),
     fixed("license", Text, "Apache-2.0"),
@@ -370,7 +372,10 @@ pub const VARIABLES: &[Variable] = &[
     // MariaDB's variables for vector indexes. Only `mhnsw_ef_search` has an effect.
     both("mhnsw_default_distance", FixedText, "euclidean"),
     both("mhnsw_default_m", UInt(3, 200), "6"),
-    both("mhnsw_ef_search", UInt(1, 10_000), "20"),
+    both("mhnsw_ef_search", UInt(1, 10_000), "20").described(
+        "The effort of a search in a [vector index](../guides/vector-search.md). A larger value finds more \
+         of the nearest rows, and takes longer. The name is MariaDB's.",
+    ),
     global("mhnsw_max_cache_size", UInt(1 << 20, u64::MAX), "16777216"),
     both("min_examined_row_limit", ANY, "0"),
     both("myisam_sort_buffer_size", UInt(4096, u64::MAX), "8388608"),
@@ -430,67 +435,125 @@ pub const VARIABLES: &[Variable] = &[
     global("require_secure_transport", Bool, "OFF"),
     both("restrict_fk_on_non_standard_key", Bool, "ON"),
     session("resultset_metadata", FixedText, "FULL"),
-    // Auto-analyze runs when the given ratio of a table has changed and the table has at least the minimum
-    // number of rows.
-    global("rutile_auto_analyze", Bool, "ON"),
-    global("rutile_auto_analyze_min_rows", UInt(1, u64::MAX), "1000"),
-    global("rutile_auto_analyze_ratio", Double(0.0, 100.0), "0.5"),
-    // Enables the cluster's binary log. Its oldest files are purged above the total size in bytes; 0 means no
-    // limit.
-    global("rutile_binlog", Bool, "OFF"),
-    global("rutile_binlog_max_total_size", ANY, "0"),
-    // Pushes filters, aggregation and sorting down to the stores. If off, all rows are sent to the SQL
-    // server.
-    both("rutile_coprocessor", Bool, "ON"),
-    // The record of `rutile migrate cutover`, as JSON.
-    global("rutile_cutover", Text, ""),
-    // The memory for the definitions of one database, and of all. 0 derives it from the smallest
-    // `memory-limit`.
-    global("rutile_database_definitions_max_bytes", ANY, "0"),
-    global("rutile_definitions_max_bytes", ANY, "0"),
-    // The number of cores that a large join or aggregation keeps busy in the SQL server, or 0 for all.
-    both("rutile_executor_concurrency", UInt(0, 256), "0"),
-    // Turns fast paths off, so that tests can compare them with the general paths.
-    session("rutile_fast_paths", Flags, FastPaths::DEFAULT),
-    // Seconds for which old row versions stay readable.
-    global("rutile_history_retention", UInt(1, YEAR_SECONDS), "3600"),
-    // Seconds after which an idle transaction is rolled back, because it holds back garbage collection. 0 is
-    // no limit.
-    both("rutile_idle_transaction_timeout", UInt(0, YEAR_SECONDS), "3600"),
-    // Plan baselines: after ANALYZE, a SELECT keeps its plan until the new one is verified to be faster.
-    both("rutile_keep_plans", Bool, "ON"),
-    // Limits the process list and the monitoring tables to the sessions and the work of this SQL server.
-    both("rutile_local_monitoring", Bool, "OFF"),
-    // Memory quota of one statement, in bytes.
-    both("rutile_mem_quota_query", UInt(1 << 20, u64::MAX), "1073741824"),
-    // A session of `rutile proxy` tells it of each commit beforehand, so that it can find the outcome after a crash.
-    both("rutile_proxy_permits", Bool, "ON"),
-    // Whether proxies spread their sessions over the nodes, or send each to the home of its database.
-    global("rutile_proxy_routing", Enum(&["spread", "home"]), "spread"),
-    // Staleness in seconds. A SELECT outside a transaction may read data this old from any replica. 0
-    // disables stale reads.
-    both("rutile_read_staleness", UInt(0, 86_400), "0"),
-    // The bounds of the recycle bin. A retention of 0 seconds turns it off.
-    global("rutile_recyclebin_max_bytes", UInt(1, u64::MAX), "107374182400"),
-    global("rutile_recyclebin_max_entries", UInt(1, 100_000), "1000"),
-    global("rutile_recyclebin_retention", UInt(0, YEAR_SECONDS), "86400"),
-    // Replicas that SELECT reads from.
-    both("rutile_replica_read", Enum(&["leader", "follower", "leader-and-follower", "local"]), "local"),
-    // Enables the coprocessor cache. `rutile_scan_concurrency` is the number of regions that one scan reads
-    // in parallel.
-    both("rutile_result_cache", Bool, "ON"),
-    both("rutile_scan_concurrency", UInt(1, 256), "8"),
-    // The version of the MySQL server whose text the session runs, or 0; see `ParseOptions::source_version`.
-    session("rutile_source_version", UInt(0, 999_999), "0"),
-    // Enables the non-prepared plan cache.
-    both("rutile_text_plan_cache", Bool, "ON"),
-    // Makes the session's writes fire triggers. Replaying another server's changes must not.
-    both("rutile_triggers", Bool, "ON"),
-    // Rows per second that row expiry deletes at most, or 0 for no limit.
-    global("rutile_ttl_delete_rate_limit", UInt(0, u32::MAX as u64), "0"),
-    global("rutile_ttl_job_enable", Bool, "ON"),
-    // Selects whether BEGIN starts a pessimistic or an optimistic transaction.
-    both("rutile_txn_mode", Enum(&["pessimistic", "optimistic"]), "pessimistic"),
+    global("rutile_auto_analyze", Bool, "ON").described(
+        "Whether tables are analyzed in the background when their statistics are outdated.",
+    ),
+    global("rutile_auto_analyze_min_rows", UInt(1, u64::MAX), "1000").described(
+        "The number of rows below which a table is not analyzed automatically.",
+    ),
+    global("rutile_auto_analyze_ratio", Double(0.0, 100.0), "0.5").described(
+        "The fraction of a table's rows that must have changed before it is analyzed again.",
+    ),
+    global("rutile_binlog", Bool, "OFF").described(
+        "Whether the cluster writes a [binary log](../guides/change-data-capture.md).",
+    ),
+    global("rutile_binlog_max_total_size", ANY, "0").described(
+        "The size of the binary log, in bytes, above which its oldest files are purged. 0 means no limit.",
+    ),
+    both("rutile_coprocessor", Bool, "ON").described(
+        "Whether the stores filter, aggregate and sort rows. If it is off, they send all rows to the SQL \
+         server.",
+    ),
+    global("rutile_cutover", Text, "").described(
+        "The record of [`rutile migrate cutover`](../guides/migrating-from-mysql.md), as JSON. The server \
+         only stores it.",
+    ),
+    global("rutile_database_definitions_max_bytes", ANY, "0").described(
+        "The memory, in bytes, that the [definitions](../operating/sizing.md#limits-on-definitions) of one \
+         database may take. 0 means a quarter of the limit for all databases.",
+    ),
+    global("rutile_definitions_max_bytes", ANY, "0").described(
+        "The memory, in bytes, that the [definitions](../operating/sizing.md#limits-on-definitions) of all \
+         databases may take. 0 means a quarter of the smallest `memory-limit` among the SQL servers.",
+    ),
+    both("rutile_executor_concurrency", UInt(0, 256), "0").described(
+        "The number of cores that a [large join or aggregation](../guides/tuning.md#parallel-queries) keeps \
+         busy in the SQL server. 0 means all cores, and 1 turns parallel execution off.",
+    ),
+    session("rutile_fast_paths", Flags, FastPaths::DEFAULT).described(
+        "Switches that turn [fast paths](../internals/testing.md#fast-paths) off, so that tests can compare \
+         them with the general paths. It is set like `optimizer_switch`.",
+    ),
+    global("rutile_history_retention", UInt(1, YEAR_SECONDS), "3600").described(
+        "The time, in seconds, for which [old row versions](../guides/undo.md#the-retention-of-history) \
+         stay readable. The configuration key `gc-life-time` sets the default.",
+    ),
+    both("rutile_idle_transaction_timeout", UInt(0, YEAR_SECONDS), "3600").described(
+        "The time, in seconds, after which an idle transaction is rolled back and its connection closed, \
+         because it holds back [garbage collection](../guides/tuning.md#garbage-collection). 0 means no \
+         limit.",
+    ),
+    both("rutile_keep_plans", Bool, "ON").described(
+        "Whether a `SELECT` [keeps its plan](../guides/tuning.md#plan-baselines) after the statistics \
+         change, until the new plan has proved faster.",
+    ),
+    both("rutile_local_monitoring", Bool, "OFF").described(
+        "Whether the process list and the monitoring tables show only the SQL server of the session, \
+         instead of the whole cluster.",
+    ),
+    both("rutile_mem_quota_query", UInt(1 << 20, u64::MAX), "1073741824").described(
+        "The [memory quota](../guides/tuning.md#memory-limits) of one statement, in bytes. Each node has \
+         its own global value, whose default is the configuration key `memory-quota-query`.",
+    ),
+    both("rutile_proxy_permits", Bool, "ON").described(
+        "Whether a session announces each commit to its [proxy](../operating/proxy.md) beforehand, so that \
+         the proxy can find the outcome after a crash. Turning it off saves a round trip, but the \
+         connection then closes if its node is lost during a command.",
+    ),
+    global("rutile_proxy_routing", Enum(&["spread", "home"]), "spread").described(
+        "Where the [proxies](../operating/proxy.md) send a session: to the node with the fewest sessions, \
+         or to the home of the session's default database.",
+    ),
+    both("rutile_read_staleness", UInt(0, 86_400), "0").described(
+        "The age, in seconds, of the data that a `SELECT` outside a transaction may read, from any replica. \
+         0 turns stale reads off.",
+    ),
+    global("rutile_recyclebin_max_bytes", UInt(1, u64::MAX), "107374182400").described(
+        "An entry leaves the [recycle bin](../guides/undo.md#the-recycle-bin) once later statements have \
+         added this many bytes.",
+    ),
+    global("rutile_recyclebin_max_entries", UInt(1, 100_000), "1000").described(
+        "An entry leaves the recycle bin once later statements have added this many entries.",
+    ),
+    global("rutile_recyclebin_retention", UInt(0, YEAR_SECONDS), "86400").described(
+        "The time, in seconds, for which an entry stays in the recycle bin. 0 turns the bin off.",
+    ),
+    both("rutile_replica_read", Enum(&["leader", "follower", "leader-and-follower", "local"]), "local").described(
+        "The replicas from which a `SELECT` reads. All choices see current data. `local` uses the replica \
+         on the session's node where that saves round trips.",
+    ),
+    both("rutile_result_cache", Bool, "ON").described(
+        "Whether the SQL server reuses the result that a region has returned for a scan, as long as that \
+         region is unchanged.",
+    ),
+    both("rutile_scan_concurrency", UInt(1, 256), "8").described(
+        "The number of regions that one scan reads at once.",
+    ),
+    session("rutile_source_version", UInt(0, 999_999), "0").described(
+        "The version of the MySQL server whose statements the session runs, such as 80036, or 0. The \
+         session then ignores Rutile's extension comments, and runs version comments up to that version. \
+         `rutile import` and `rutile migrate` set it.",
+    ),
+    both("rutile_text_plan_cache", Bool, "ON").described(
+        "Whether statements that are not prepared use the plan cache.",
+    ),
+    both("rutile_triggers", Bool, "ON").described(
+        "Whether the session's writes fire [triggers](../guides/stored-programs.md#triggers). Turn it off \
+         to load rows whose triggers have already fired on another server. That needs the \
+         `SESSION_VARIABLES_ADMIN` privilege.",
+    ),
+    global("rutile_ttl_delete_rate_limit", UInt(0, u32::MAX as u64), "0").described(
+        "The number of rows per second that [row expiry](../guides/row-expiry.md) may delete in the whole \
+         cluster. 0 means no limit.",
+    ),
+    global("rutile_ttl_job_enable", Bool, "ON").described(
+        "Whether [row expiry](../guides/row-expiry.md) runs.",
+    ),
+    both("rutile_txn_mode", Enum(&["pessimistic", "optimistic"]), "pessimistic").described(
+        "How a transaction deals with other writers. A pessimistic transaction locks rows and waits, as in \
+         InnoDB. An optimistic one takes no locks before its commit, which fails with [error \
+         9007](errors.md#errors-to-retry) after a conflict.",
+    ),
     global("schema_definition_cache", UInt(256, 524_288), "256"),
     fixed("secure_file_priv", CharsetOrNull, "NULL"),
     both("select_into_buffer_size", ANY, "131072"),

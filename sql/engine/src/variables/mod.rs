@@ -3,8 +3,6 @@
 
 pub mod definitions;
 pub mod layers;
-#[cfg(test)]
-mod reference;
 mod saved;
 
 use std::sync::Arc;

@@ -262,12 +262,10 @@ pub struct Function {
 impl Function {
     /// Returns whether a built-in function has this name.
     pub fn is_native(name: &str) -> bool {
-        /// The built-in functions that the binder resolves itself.
-        const REWRITTEN: [&str; 5] = ["adddate", "any_value", "grouping", "name_const", "subdate"];
         let name = name.to_ascii_lowercase();
         function_names::is_scalar(&name)
             || function_names::is_aggregate(&name)
-            || REWRITTEN.contains(&name.as_str())
+            || function_names::REWRITTEN.contains(&name.as_str())
     }
 
     /// Returns the quoted name, qualified if it was written so, if this is a call of a stored function.

@@ -1,16 +1,19 @@
 //! Declares whether each system variable is implemented, without effect or refused, and generates
-//! `docs/reference/variables.md` from that. `UPDATE_GOLDENFILES=1` rewrites the page.
+//! `docs/reference/variables.md` from that.
 
 use std::fmt::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
+use rutile_engine::variables::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
+
+use super::{check_page, code_list, repository};
 
 /// The reasons why a variable that can be set has no effect, each with its variables. One that limits or
 /// protects something belongs here only if something else does that.
 const WITHOUT_EFFECT: &[(&str, &str)] = &[
     (
-        "Rutile has no such buffer or cache. The [memory quotas](../guides/tuning.md#memory-limits) limit statements",
+        "Rutile has no such buffer or cache. The [memory quotas](../guides/tuning.md#memory-limits) limit \
+         statements",
         "big_tables binlog_cache_size binlog_stmt_cache_size bulk_insert_buffer_size \
          histogram_generation_max_mem_size host_cache_size innodb_ddl_buffer_size innodb_log_buffer_size \
          internal_tmp_mem_storage_engine join_buffer_size key_buffer_size max_heap_table_size \
@@ -34,7 +37,8 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
          slow_launch_time transaction_allow_batching use_secondary_engine",
     ),
     (
-        "Rutile has its own optimizer and [statistics](../internals/catalog.md#statistics), and sorts by whole values",
+        "Rutile has its own optimizer and [statistics](../internals/catalog.md#statistics), and sorts by \
+         whole values",
         "end_markers_in_json eq_range_index_dive_limit information_schema_stats_expiry \
          innodb_stats_auto_recalc innodb_stats_on_metadata innodb_stats_persistent \
          innodb_stats_persistent_sample_pages innodb_stats_transient_sample_pages max_length_for_sort_data \
@@ -48,7 +52,8 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
          rand_seed2",
     ),
     (
-        "Rutile behaves as with `ON`. The binary log has the rows that functions and triggers write, so replicas do not run them",
+        "Rutile behaves as with `ON`. The binary log has the rows that functions and triggers write, so \
+         replicas do not run them",
         "log_bin_trust_function_creators",
     ),
     (
@@ -60,15 +65,18 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
         "max_connect_errors",
     ),
     (
-        "A match has fixed limits on its stack and on backtracking (errors 3698 and 3699). `KILL` and `max_execution_time` end its statement",
+        "A match has fixed limits on its stack and on backtracking (errors 3698 and 3699). `KILL` and \
+         `max_execution_time` end its statement",
         "regexp_stack_limit regexp_time_limit",
     ),
     (
-        "There are no InnoDB pages that limit the size of a row. `ROW_FORMAT=FIXED` is refused with either value",
+        "There are no InnoDB pages that limit the size of a row. `ROW_FORMAT=FIXED` is refused with either \
+         value",
         "innodb_strict_mode",
     ),
     (
-        "An export does not pause. `select_into_disk_sync` makes it wait for the disk after each batch of rows",
+        "An export does not pause. `select_into_disk_sync` makes it wait for the disk after each batch of \
+         rows",
         "select_into_disk_sync_delay",
     ),
     (
@@ -79,7 +87,8 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
          terminology_use_previous",
     ),
     (
-        "The server only stores it, as the record of [`rutile migrate cutover`](../guides/migrating-from-mysql.md)",
+        "The server only stores it, as the record of [`rutile migrate \
+         cutover`](../guides/migrating-from-mysql.md)",
         "rutile_cutover",
     ),
 ];
@@ -87,10 +96,11 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
 const INTRODUCTION: &str = "\
 # System variable reference
 
-<!-- Generated. To update: UPDATE_GOLDENFILES=1 scripts/test.sh -p rutile-engine --lib variables::reference -->
+<!-- Generated. To update: UPDATE_GOLDENFILES=1 scripts/test.sh -p rutile --test integration reference:: -->
 
-The variables mean what the MySQL manual says, apart from the [differences](compatibility.md).
-[System variables](../operating/variables.md) explains how to set them.
+[System variables](../operating/variables.md) explains how to set them. A variable with the scope Both has a
+global value, which each new session copies. The counters of `SHOW STATUS` are in the [metrics
+reference](metrics.md#status-variables).
 ";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,17 +126,13 @@ fn with_support(wanted: Support) -> impl Iterator<Item = &'static Variable> {
     VARIABLES.iter().filter(move |variable| support(variable) == wanted)
 }
 
-fn crate_dir() -> PathBuf {
-    std::env::var("CARGO_MANIFEST_DIR").expect("run by cargo").into()
-}
-
 /// Appends the code below `path`, without unit tests, the definitions of variables, and lists of one name per
 /// line.
 fn read_code(path: &Path, code: &mut String) {
     if path.is_dir() {
         path.read_dir().unwrap().for_each(|entry| read_code(&entry.unwrap().path(), code));
     } else if path.extension().is_some_and(|extension| extension == "rs")
-        && !["variables/definitions.rs", "variables/reference.rs"].iter().any(|name| path.ends_with(name))
+        && !path.ends_with("variables/definitions.rs")
     {
         let text = std::fs::read_to_string(path).unwrap();
         let lines = text.lines().take_while(|line| *line != "mod tests {");
@@ -137,7 +143,7 @@ fn read_code(path: &Path, code: &mut String) {
 #[test]
 fn every_variable_is_read_or_declared_without_effect() {
     let mut code = String::new();
-    read_code(&crate_dir().join(".."), &mut code);
+    read_code(&repository().join("sql"), &mut code);
     let names = with_support(Support::Implemented).map(|variable| variable.name);
     let unread: Vec<_> = names.filter(|name| !code.contains(&format!("\"{name}\""))).collect();
     assert!(unread.is_empty(), "implement, refuse or add to WITHOUT_EFFECT: {unread:?}");
@@ -146,34 +152,79 @@ fn every_variable_is_read_or_declared_without_effect() {
     }
 }
 
+fn scope(variable: &Variable) -> &'static str {
+    match variable.scopes {
+        Scopes::Global => "Global",
+        Scopes::Session => "Session",
+        Scopes::Both => "Both",
+    }
+}
+
+fn default(variable: &Variable) -> String {
+    variable.default.replace(',', ", ").replace('*', "\\*")
+}
+
+/// Describes the values that SET accepts for one of Rutile's own variables.
+fn values(variable: &Variable) -> String {
+    match variable.kind {
+        _ if variable.read_only => "Read-only".to_owned(),
+        VariableKind::Bool => "ON, OFF".to_owned(),
+        VariableKind::UInt(min, u64::MAX) => format!("{min} or more"),
+        VariableKind::UInt(min, max) => format!("{min} to {max}"),
+        VariableKind::Double(min, max) => format!("{min} to {max}"),
+        VariableKind::Enum(words) => words.join(", "),
+        VariableKind::Text => "Text".to_owned(),
+        VariableKind::Flags => {
+            code_list(variable.default.split(',').map(|flag| flag.trim_end_matches("=on")))
+        }
+        kind => panic!("describe the values of the kind {kind:?}, which {} has", variable.name),
+    }
+}
+
+#[test]
+fn own_variables_are_described() {
+    let undescribed = VARIABLES.iter().filter(|variable| variable.description.is_empty());
+    let names: Vec<_> =
+        undescribed.map(|variable| variable.name).filter(|name| name.starts_with("rutile_")).collect();
+    assert!(names.is_empty(), "add `.described(…)` in definitions.rs: {names:?}");
+}
+
 #[test]
 fn reference_is_up_to_date() {
-    fn list<'a>(names: impl Iterator<Item = &'a str>) -> String {
-        names.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
-    }
     let mut page = INTRODUCTION.to_owned();
+    page += "\n## Rutile's variables\n\n\
+             | Variable | Scope | Default | Values | Meaning |\n|---|---|---|---|---|\n";
+    for variable in VARIABLES.iter().filter(|variable| !variable.description.is_empty()) {
+        let Variable { name, description, .. } = variable;
+        let is_all_on = variable.kind == VariableKind::Flags && !variable.default.contains("=off");
+        let default = if is_all_on { "All on".to_owned() } else { default(variable) };
+        writeln!(
+            page,
+            "| `{name}` | {} | {default} | {} | {description} |",
+            scope(variable),
+            values(variable)
+        )
+        .unwrap();
+    }
+    page += "\n## MySQL's variables\n\nThese mean what the MySQL manual says, apart from the \
+             [differences](compatibility.md).\n\
+             Those that start with `mhnsw_` are MariaDB's.\n";
+    let undescribed = |support| with_support(support).filter(|variable| variable.description.is_empty());
     for (support, heading) in [
         (Support::Implemented, "Implemented"),
         (Support::Refused, "Only the default\n\n`SET` refuses any other value."),
     ] {
-        writeln!(page, "\n## {heading}\n\n| Variable | Scope | Default |\n|---|---|---|").unwrap();
-        for Variable { name, scopes, default, .. } in with_support(support) {
-            let scope = match scopes {
-                Scopes::Global => "Global",
-                Scopes::Session => "Session",
-                Scopes::Both => "Both",
-            };
-            writeln!(page, "| `{name}` | {scope} | {} |", default.replace(',', ", ").replace('*', "\\*"))
-                .unwrap();
+        writeln!(page, "\n### {heading}\n\n| Variable | Scope | Default |\n|---|---|---|").unwrap();
+        for variable in undescribed(support) {
+            writeln!(page, "| `{}` | {} | {} |", variable.name, scope(variable), default(variable)).unwrap();
         }
     }
-    page += "\n## Without effect\n\nThese can be set and read, so that scripts keep working.\n\n| Variables | Reason |\n|---|---|\n";
+    page += "\n### Without effect\n\nThese can be set and read, so that scripts keep working.\n\n\
+             | Variables | Reason |\n|---|---|\n";
     for (reason, names) in WITHOUT_EFFECT {
-        writeln!(page, "| {} | {reason} |", list(names.split(' '))).unwrap();
+        writeln!(page, "| {} | {reason} |", code_list(names.split(' '))).unwrap();
     }
-    let read_only = list(with_support(Support::ReadOnly).map(|variable| variable.name));
-    writeln!(page, "\n## Read-only\n\n{read_only}").unwrap();
-
-    let mut mint = goldenfile::Mint::new(crate_dir().join("../../docs/reference"));
-    std::fs::write(mint.new_goldenpath("variables.md").unwrap(), page).unwrap();
+    let read_only = code_list(undescribed(Support::ReadOnly).map(|variable| variable.name));
+    writeln!(page, "\n### Read-only\n\n{read_only}").unwrap();
+    check_page("variables.md", &page);
 }
