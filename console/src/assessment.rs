@@ -170,11 +170,19 @@ impl Console {
         });
         findings.append(&mut local);
         let mut text = checks::metrics(&findings);
-        for (name, value) in [
-            ("rutile_health_survey_age_seconds", age_s as f64),
-            ("rutile_health_way_back_lag_seconds", way_back_lag_s.map_or(f64::NAN, |lag_s| lag_s as f64)),
+        for (name, help, value) in [
+            (
+                "rutile_health_survey_age_seconds",
+                "Time since this SQL server last completed the health checks",
+                age_s as f64,
+            ),
+            (
+                "rutile_health_way_back_lag_seconds",
+                "Lag of the former source after a cutover, or NaN if it does not follow the cluster",
+                way_back_lag_s.map_or(f64::NAN, |lag_s| lag_s as f64),
+            ),
         ] {
-            text += &format!("# TYPE {name} gauge\n{name} {value}\n");
+            text += &format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}\n");
         }
         text
     }

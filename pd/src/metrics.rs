@@ -65,8 +65,11 @@ impl Metrics {
         )?;
         registry.register(Box::new(write_seconds.clone()))?;
         let tso_seconds = Histogram::with_opts(
-            HistogramOpts::new("rutile_pd_tso_duration_seconds", "Latency of TSO requests")
-                .buckets(prometheus::exponential_buckets(0.000_001, 4.0, 12)?),
+            HistogramOpts::new(
+                "rutile_pd_tso_duration_seconds",
+                "Latency of requests for timestamps from other processes",
+            )
+            .buckets(prometheus::exponential_buckets(0.000_001, 4.0, 12)?),
         )?;
         registry.register(Box::new(tso_seconds.clone()))?;
         let schedule_seconds = Histogram::with_opts(
@@ -85,23 +88,43 @@ impl Metrics {
         Ok(Metrics {
             timestamps: counter("rutile_pd_timestamps_total", "Timestamps allocated")?,
             tso_seconds,
-            tso_requests: counter("rutile_pd_tso_requests_total", "TSO requests")?,
+            tso_requests: counter("rutile_pd_tso_requests_total", "Requests for timestamps")?,
             region_heartbeats: counter("rutile_pd_region_heartbeats_total", "Region heartbeats received")?,
             store_heartbeats: counter("rutile_pd_store_heartbeats_total", "Store heartbeats received")?,
-            regions: gauge("rutile_pd_regions", "Number of regions")?,
-            stores: gauge("rutile_pd_stores", "Number of stores")?,
+            regions: gauge("rutile_pd_regions", "Regions in the cluster")?,
+            stores: gauge("rutile_pd_stores", "Stores in the cluster")?,
             connections: gauge("rutile_pd_connections", "Open client connections")?,
             write_seconds,
             schedule_seconds,
-            operators: gauges("rutile_pd_operators", "Operators by reason and event", &["reason", "event"])?,
-            operators_running: gauges("rutile_pd_operators_running", "Running operators by kind", &["kind"])?,
-            store_states: gauges("rutile_pd_store_states", "Stores by state", &["state"])?,
-            store_bytes: gauges("rutile_pd_store_bytes", "Disk space of each store", &["store", "kind"])?,
+            operators: gauges(
+                "rutile_pd_operators",
+                "Scheduling operators that were created, or have ended with each outcome",
+                &["reason", "event"],
+            )?,
+            operators_running: gauges(
+                "rutile_pd_operators_running",
+                "Scheduling operators that are running",
+                &["kind"],
+            )?,
+            store_states: gauges(
+                "rutile_pd_store_states",
+                "Stores that are Up, Disconnected, Down, Offline or Tombstone",
+                &["state"],
+            )?,
+            store_bytes: gauges(
+                "rutile_pd_store_bytes",
+                "Disk space of each store: used, available and capacity",
+                &["store", "kind"],
+            )?,
             regions_under_replicated: gauge(
                 "rutile_pd_regions_lacking_replicas",
-                "Under-replicated regions",
+                "Regions with too few live replicas",
             )?,
-            raft: gauges("rutile_pd_raft", "Statistics of the PD Raft group", &["name"])?,
+            raft: gauges(
+                "rutile_pd_raft",
+                "Statistics of this member in the Raft group of PD, such as term, leads and applied_index",
+                &["name"],
+            )?,
             registry,
         })
     }

@@ -45,7 +45,7 @@ impl Default for Metrics {
             ),
             lost_sessions: counter(
                 "lost_sessions_total",
-                "Connections that were closed because they could not be resumed",
+                "Connections that were closed because they could not be resumed. The log gives the reason",
             ),
         }
     }
@@ -102,7 +102,7 @@ async fn status(State(proxy): State<Arc<Proxy>>) -> impl IntoResponse {
 async fn metrics(State(proxy): State<Arc<Proxy>>) -> impl IntoResponse {
     let by_node = |name, help| IntGaugeVec::new(opts(name, help), &["node"]).expect("the name is valid");
     let sessions = by_node("node_sessions", "Sessions on each node that the proxy reaches");
-    let is_ready = by_node("node_ready", "Whether a node that the proxy reaches is ready");
+    let is_ready = by_node("node_ready", "1 if a node that the proxy reaches is ready");
     for server in proxy.servers.leased() {
         sessions.with_label_values(&[&server.address]).set(server.session_count() as i64);
         is_ready

@@ -46,6 +46,12 @@ impl Proxy {
         self.process.port
     }
 
+    /// Returns the status port, on 127.0.0.1.
+    #[must_use]
+    pub fn status_port(&self) -> u16 {
+        self.status_port
+    }
+
     /// Returns the status code and the body of a page of the status port, for a proxy without certificates.
     ///
     /// # Errors

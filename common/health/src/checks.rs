@@ -312,7 +312,9 @@ pub const JOB_FAILING: Check =
 /// Returns the gauge that counts the warnings and the problems of each check, in the Prometheus text format.
 #[must_use]
 pub fn metrics(findings: &[Finding]) -> String {
-    let mut text = "# TYPE rutile_health_findings gauge\n".to_owned();
+    let mut text = "# HELP rutile_health_findings Warnings and problems that each health check has found\n\
+                    # TYPE rutile_health_findings gauge\n"
+        .to_owned();
     for name in ALL.iter().map(|check| check.name) {
         for (severity, label) in [(Severity::Warning, "warning"), (Severity::Problem, "problem")] {
             let count = findings

@@ -38,7 +38,7 @@ fn buckets(start: f64, factor: f64, count: usize) -> Vec<f64> {
 
 /// Time to append and sync one round of entries for all regions.
 pub static RAFT_LOG_WRITE_SECONDS: LazyLock<Histogram> = LazyLock::new(|| {
-    let help = "Time to append the entries of one round, with its sync";
+    let help = "Time to append one round of entries to the Raft log, with its sync";
     histogram("rutile_kv_raft_log_write_seconds", help, buckets(0.000_05, 2.0, 16))
 });
 /// Size of each RocksDB write batch of applied entries.
@@ -109,7 +109,7 @@ pub static APPLY_SECONDS: LazyLock<Histogram> = LazyLock::new(|| {
 });
 /// Entries proposed.
 pub static PROPOSALS: LazyLock<IntCounter> =
-    LazyLock::new(|| counter("rutile_kv_proposals_total", "Entries proposed to raft groups"));
+    LazyLock::new(|| counter("rutile_kv_proposals_total", "Entries proposed to Raft groups"));
 /// Raft messages passed to the transport.
 pub static RAFT_MESSAGES_SENT: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_raft_messages_sent_total", "Raft messages sent to other stores"));
@@ -132,7 +132,7 @@ pub static SNAPSHOTS_APPLIED: LazyLock<IntCounter> =
 pub static FILES_INGESTED: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_files_ingested_total", "SST files uploaded by clients and ingested"));
 
-/// Registers the metrics that are reported even before their first use.
+/// Registers all metrics, so that they are reported even before their first use.
 pub fn register() {
     let histograms =
         [&RAFT_LOG_WRITE_SECONDS, &APPLY_BATCH_BYTES, &APPLY_WRITE_SECONDS, &APPLY_SECONDS, &COMMIT_SECONDS];
@@ -142,6 +142,7 @@ pub fn register() {
     LazyLock::force(&REGIONS);
     LazyLock::force(&LEADERS);
     LazyLock::force(&RAFT_LOG_BYTES);
+    LazyLock::force(&BROKEN_REPLICAS);
     let counters = [
         &SPLITS,
         &MERGES,
@@ -157,6 +158,7 @@ pub fn register() {
         &RAFT_MESSAGES_DROPPED,
         &SNAPSHOTS_APPLIED,
         &FILES_INGESTED,
+        &THROTTLED_WRITES,
     ];
     for metric in counters {
         LazyLock::force(metric);

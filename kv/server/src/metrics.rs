@@ -12,7 +12,7 @@ pub static VERIFIED_BYTES: LazyLock<IntCounter> = LazyLock::new(|| {
 
 /// Time at which a store last finished a verification without finding damage.
 pub static LAST_VERIFICATION: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    let help = "Time at which the store last found all its files intact";
+    let help = "Unix time at which the store last found all its files intact. Absent until then";
     per_store_gauge("rutile_kv_last_verification_timestamp_seconds", help)
 });
 

@@ -43,8 +43,17 @@ pub static RANGE_LOCK_EXPIRIES: LazyLock<IntCounter> = LazyLock::new(|| {
     )
 });
 
-/// Registers the metrics that are reported even before their first use.
+/// Registers all metrics, so that they are reported even before their first use.
 pub fn register() {
-    LazyLock::force(&LOCK_WAITS);
-    LazyLock::force(&RANGE_LOCK_EXPIRIES);
+    let counters = [
+        &VERSION_CACHE_HITS,
+        &VERSION_CACHE_MISSES,
+        &PIPELINED_COMMITS,
+        &DEFERRED_COMMITS,
+        &LOCK_WAITS,
+        &RANGE_LOCK_EXPIRIES,
+    ];
+    for metric in counters {
+        LazyLock::force(metric);
+    }
 }

@@ -29,6 +29,17 @@ pub enum OperatorKind {
 }
 
 impl OperatorKind {
+    /// Every kind.
+    pub const ALL: [OperatorKind; 7] = [
+        OperatorKind::Replica,
+        OperatorKind::Region,
+        OperatorKind::Leader,
+        OperatorKind::Hot,
+        OperatorKind::Merge,
+        OperatorKind::Split,
+        OperatorKind::Admin,
+    ];
+
     /// Returns the priority. An operator replaces one of lower priority on the same region.
     #[must_use]
     pub fn priority(self) -> u8 {

@@ -22,6 +22,7 @@ use crate::cluster::region_tree::RegionInfo;
 use crate::cluster::stores::StoreInfo;
 use crate::schedule::config::ScheduleConfig;
 use crate::schedule::locality::load;
+use crate::schedule::proposal::OperatorKind;
 use crate::schedule::view::StoreHealth;
 
 type Service = State<Arc<PdService>>;
@@ -235,6 +236,9 @@ pub fn render_metrics(service: &PdService) -> String {
     service.metrics.store_states.reset();
     service.metrics.store_bytes.reset();
     service.metrics.regions_under_replicated.set(0);
+    for kind in OperatorKind::ALL {
+        service.metrics.operators_running.with_label_values(&[kind.name()]).set(0);
+    }
     if let Ok(leader_state) = service.leader_state() {
         let view = leader_state.cluster.view();
         service.metrics.regions.set(view.regions.len() as i64);
@@ -262,7 +266,6 @@ pub fn render_metrics(service: &PdService) -> String {
         for (reason, event, count) in controller.counts() {
             service.metrics.operators.with_label_values(&[reason, event]).set(count as i64);
         }
-        service.metrics.operators_running.reset();
         for operator in controller.running() {
             service.metrics.operators_running.with_label_values(&[operator.kind.name()]).inc();
         }

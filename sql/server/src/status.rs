@@ -19,6 +19,7 @@ use rutile_catalog::JobTotals;
 use rutile_engine::instance::drain::Phase;
 use rutile_engine::instance::gc_holds::HoldKind;
 use rutile_engine::instance::gc_report::GcReport;
+use rutile_engine::instance::status::description;
 use rutile_engine::instance::{Instance, VERSION};
 use rutile_engine::replica;
 use rutile_health::{Finding, Severity, checks};
@@ -94,6 +95,7 @@ fn statement_durations(instance: &Instance) -> MetricFamily {
     histogram.set_sample_sum(seconds);
     metric.set_histogram(histogram);
     family.set_name("rutile_sql_statement_duration_seconds".to_owned());
+    family.set_help("Duration of statements".to_owned());
     family.set_field_type(MetricType::HISTOGRAM);
     family.set_metric(vec![metric]);
     family
@@ -115,19 +117,23 @@ async fn backup_metrics(instance: &Instance) -> Vec<MetricFamily> {
     [
         gauge(
             "last_backup_age_seconds",
-            "Age of the newest state in a backup",
+            "Age of the newest state that any backup can restore, or NaN if no backup is recorded",
             age(last.map(|last| last.ts)),
         ),
-        gauge("backup_lag_seconds", "Largest lag of a continuous backup", lag),
-        gauge("backup_overdue_seconds", "Longest time since an unfinished scheduled backup was due", overdue),
+        gauge("backup_lag_seconds", "Largest lag of a continuous backup, or NaN if there is none", lag),
+        gauge(
+            "backup_overdue_seconds",
+            "Longest time since an unfinished scheduled backup was due, or NaN without a schedule",
+            overdue,
+        ),
         gauge(
             "backups_stopped",
-            "Continuous and scheduled backups that have stopped",
+            "Continuous and scheduled backups that a late commit or a recovery has stopped",
             count(BackupTask::is_stopped),
         ),
         gauge(
             "backups_failing",
-            "Continuous and scheduled backups whose last attempt failed",
+            "Continuous and scheduled backups that have stopped, or whose last attempt failed",
             count(|task| task.last_error().is_some()),
         ),
     ]
@@ -140,7 +146,10 @@ async fn gc_metrics(instance: &Instance) -> Vec<MetricFamily> {
     else {
         return Vec::new();
     };
-    let hold_opts = opts("gc_hold_age_seconds", "Age of the oldest timestamp that a kind of work needs");
+    let hold_opts = opts(
+        "gc_hold_age_seconds",
+        "Age of the oldest hold on garbage collection, or 0. A server reports only its own sessions",
+    );
     let holds = GaugeVec::new(hold_opts, &["kind"]).expect("the name is valid");
     for kind in HoldKind::ALL {
         let oldest = report.holds.iter().find(|hold| hold.kind == kind);
@@ -148,8 +157,16 @@ async fn gc_metrics(instance: &Instance) -> Vec<MetricFamily> {
     }
     let age = if report.safe_point.is_zero() { f64::NAN } else { report.age_s(report.safe_point) as f64 };
     [
-        gauge("gc_safe_point_age_seconds", "Age of the GC safe point", age),
-        gauge("gc_life_time_seconds", "Minimum retention of old row versions", report.life_time_s as f64),
+        gauge(
+            "gc_safe_point_age_seconds",
+            "Age of the safe point of garbage collection, or NaN before the first round",
+            age,
+        ),
+        gauge(
+            "gc_life_time_seconds",
+            "Retention of old row versions, `rutile_history_retention`",
+            report.life_time_s as f64,
+        ),
         holds.collect(),
     ]
     .concat()
@@ -167,19 +184,31 @@ async fn replica_metrics(instance: &Instance) -> Vec<MetricFamily> {
     let copied_ratio = job.map(|job| job.copy_percent() as f64 / 100.0);
     let lag_s = job.and_then(|job| job.report.lag_s).map(|lag_s| lag_s as f64);
     let mut families = vec![
-        job_gauge("replica_running", "Whether the replication job is running", is_running),
-        job_gauge("replica_connected", "Whether its source answers", is_connected),
-        job_gauge("replica_copied_ratio", "Progress of its copy", copied_ratio),
-        job_gauge("replica_lag_seconds", "Its lag", lag_s),
+        job_gauge("replica_running", "1 if the replication job is running, or NaN without a job", is_running),
+        job_gauge(
+            "replica_connected",
+            "1 if the source of the replication job answers, or NaN without a job",
+            is_connected,
+        ),
+        job_gauge(
+            "replica_copied_ratio",
+            "Progress of the initial copy from 0 to 1, or NaN without a replication job",
+            copied_ratio,
+        ),
+        job_gauge("replica_lag_seconds", "Lag of the replication job, or NaN if it is unknown", lag_s),
     ];
     if let Some(report) = job.map(|job| &job.report) {
         let transactions = report.applied_transactions;
         families.push(counter(
             "replica_transactions_total",
-            "Transactions that it has applied",
+            "Transactions that the replication job has applied. Absent without a job",
             transactions,
         ));
-        families.push(counter("replica_rows_total", "Row changes that it has applied", report.applied_rows));
+        families.push(counter(
+            "replica_rows_total",
+            "Row changes that the replication job has applied. Absent without a job",
+            report.applied_rows,
+        ));
     }
     families.concat()
 }
@@ -194,9 +223,13 @@ fn job_metrics(instance: &Instance) -> Vec<MetricFamily> {
         counters.collect()
     };
     [
-        family("ddl_jobs_total", "Schema jobs that have ended", |totals| totals.jobs as f64),
-        family("ddl_job_seconds_total", "Duration of schema jobs", |totals| totals.milliseconds as f64 / 1e3),
-        family("ddl_job_rows_total", "Rows processed by schema jobs", |totals| totals.rows as f64),
+        family("ddl_jobs_total", "Schema jobs that have ended on this server", |totals| totals.jobs as f64),
+        family("ddl_job_seconds_total", "Duration of the schema jobs that have ended", |totals| {
+            totals.milliseconds as f64 / 1e3
+        }),
+        family("ddl_job_rows_total", "Rows processed by the schema jobs that have ended", |totals| {
+            totals.rows as f64
+        }),
     ]
     .concat()
 }
@@ -294,15 +327,34 @@ async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: ExtraMetr
         backups,
         gc,
         replication,
-        gauge("binlog_lag_seconds", "Age of the binary log's checkpoint", binlog.lag.as_secs_f64()),
-        gauge("binlog_stopped", "Whether the binary log has stopped", binlog.incident.is_some().into()),
-        gauge("binlog_size_bytes", "Size of the binary log's files", binlog.size_bytes as f64),
-        counter("binlog_transactions_total", "Number of the last GTID", binlog.transactions),
+        gauge(
+            "binlog_lag_seconds",
+            "Age of the binary log's checkpoint: up to about 2 seconds when idle, and 0 while the log is off",
+            binlog.lag.as_secs_f64(),
+        ),
+        gauge(
+            "binlog_stopped",
+            "1 if a late commit has stopped the binary log",
+            binlog.incident.is_some().into(),
+        ),
+        gauge(
+            "binlog_size_bytes",
+            "Size of the binary log's files before compression",
+            binlog.size_bytes as f64,
+        ),
+        counter(
+            "binlog_transactions_total",
+            "Number of the last GTID in the binary log",
+            binlog.transactions,
+        ),
         job_metrics(&instance),
     ]
     .concat();
     for (name, value) in instance.status() {
-        let help = format!("Status variable {name}");
+        let help = match description(&name) {
+            Some(description) => format!("Status variable {name}: {description}"),
+            None => format!("Status variable {name}"),
+        };
         families.extend(gauge(&name.to_lowercase(), &help, value.parse().unwrap_or(f64::NAN)));
     }
     families.retain(|family| !family.get_metric().is_empty());

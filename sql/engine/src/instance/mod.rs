@@ -27,7 +27,7 @@ pub mod replicas;
 pub mod resource_groups;
 pub mod routing;
 pub mod rsa_key;
-mod status;
+pub mod status;
 mod tls;
 pub mod usage;
 

@@ -1,4 +1,5 @@
-//! Server-wide sums of the sessions' status counters, and the origins of their transactions.
+//! Server-wide sums of the sessions' status counters, the origins of their transactions, and the descriptions
+//! of the status variables that MySQL lacks.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -20,6 +21,42 @@ const PRUNE_ENTRIES_MIN: usize = 1024;
 /// Maximum number of pairs of user and host whose past sessions are summed separately. The others share one
 /// sum.
 const ACCOUNTS_MAX: usize = 4096;
+
+/// Returns the description of a status variable, or `None` for one of MySQL's. It becomes the help text of the
+/// variable's metric, and so appears in `docs/reference/metrics.md`.
+pub fn description(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "Ddl_jobs_done" => "Schema jobs that have succeeded on this server",
+        "Ddl_jobs_failed" => "Schema jobs that have ended on this server without success",
+        "Ddl_jobs_running" => "Schema changes and clones that run on this server now",
+        "Ddl_rows_done" => "Rows processed by the schema jobs that have ended on this server",
+        "Ddl_schema_version" => "Version of the catalog that this server has loaded",
+        "Rutile_admission_limit" => "Transactions that may run at once. The limit adapts to the load",
+        "Rutile_admission_waiting" => "Transactions that wait for admission now",
+        "Rutile_admission_waits" => "Transactions that have had to wait for admission",
+        "Rutile_deadlocks" => "Statements that have failed as the victim of a deadlock",
+        "Rutile_definitions_bytes" => "Estimated memory of all databases, tables, views and stored programs",
+        "Rutile_definitions_limit_bytes" => {
+            "Limit on the memory of all definitions, from `rutile_definitions_max_bytes`"
+        }
+        "Rutile_lock_wait_timeouts" => "Statements that have failed because a lock wait timed out",
+        "Rutile_lost_locks" => "Statements that have failed because a lock was lost, usually in a failover",
+        "Rutile_memory_limit_bytes" => "Memory quota of all statements, `memory-quota-total`",
+        "Rutile_memory_pressure" => {
+            "From 0 to 4, as resident memory nears the limit. From 3 on, new transactions wait"
+        }
+        "Rutile_memory_process_limit_bytes" => "The `memory-limit` of the process",
+        "Rutile_memory_resident_bytes" => "Resident memory of the process",
+        "Rutile_memory_used_bytes" => "Part of the memory quota of all statements that is in use",
+        "Rutile_plans_kept" => "New plans that proved slower, so that their statement kept its baseline",
+        "Rutile_plans_replaced" => "New plans that have replaced the baseline of their statement",
+        "Rutile_spill_bytes" => "Size of the spill files, which `spill-limit` bounds",
+        "Rutile_statement_retries" => "Times that the server has run a statement again after a conflict",
+        "Xa_prepared" => "Prepared XA transactions in the cluster",
+        "Xa_prepared_oldest_seconds" => "Age of the oldest prepared XA transaction",
+        _ => return None,
+    })
+}
 
 /// The counters that sessions have handed over, because they ended or ran FLUSH STATUS.
 #[derive(Default)]
