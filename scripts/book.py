@@ -187,6 +187,8 @@ def main() -> None:
         write(root / "book.css", STYLE)
         source = Source(root / "src")
         for page in sorted(source.pages):
+            if not page.is_file():
+                sys.exit(f"docs/SUMMARY.md lists {os.path.relpath(page, REPOSITORY)}, which does not exist.")
             source.add_page(page)
         # mdBook only warns of text that it drops, such as `<name>` outside a code span. Any output is a failure.
         built = subprocess.run(
