@@ -10,12 +10,14 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt, StreamExt};
 use rutile_base::future::{MaybeReady, boxed};
+use rutile_base::trace::{Span, SpanContext, SpanKind};
 use rutile_client::{
     FeedResponses, LocalStore, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
 };
 use rutile_kv_engine::blocking_reads::{detect_plain, detect_polls};
 use rutile_kv_raftstore::store::together::propose_together;
 use rutile_kv_server::service::Service;
+use rutile_kv_server::spans;
 use rutile_kv_txn::feed::event_feed;
 use rutile_kv_txn::read::peek::peek;
 use rutile_kv_txn::read::replica::catch_up;
@@ -24,6 +26,7 @@ use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
 use rutile_proto::kvrpcpb::{self, CommandPri, GetRequest, GetResponse};
 use rutile_proto::liveness::STALL_SUSPECTED;
+use rutile_proto::release::Release;
 use rutile_proto::{coprocessor, pdpb};
 
 type StoreCall<'a> = BoxFuture<'a, Result<StoreResponse, TransportError>>;
@@ -86,34 +89,46 @@ struct InProcessStore {
 }
 
 /// Makes a call, and later its wait, in the scope in which reads from the disk are detected.
-fn detecting_reads<'a, T: 'a>(call: impl FnOnce() -> MaybeReady<'a, T>) -> MaybeReady<'a, T> {
+fn detecting_reads<'a, T: 'a>(
+    name: &'static str,
+    context: Option<&'a kvrpcpb::Context>,
+    call: impl FnOnce() -> MaybeReady<'a, T>,
+) -> MaybeReady<'a, T> {
+    let span = spans::of_local_request(name, context);
     match detect_plain(call) {
-        MaybeReady::Waiting(rest) => MaybeReady::Waiting(Box::pin(detect_polls(rest))),
+        MaybeReady::Waiting(rest) => {
+            // The caller may drop the future, and make the call again.
+            span.discard();
+            MaybeReady::Waiting(Box::pin(async move {
+                let _span = spans::of_local_request(name, context);
+                detect_polls(rest).await
+            }))
+        }
         ready => ready,
     }
 }
 
 impl LocalStore for InProcessStore {
     fn get<'a>(&'a self, request: &'a GetRequest) -> MaybeReady<'a, GetResponse> {
-        detecting_reads(|| self.service.get(request))
+        detecting_reads("kv_get", request.context.as_ref(), || self.service.get(request))
     }
 
     fn batch_get<'a>(
         &'a self,
         request: &'a kvrpcpb::BatchGetRequest,
     ) -> MaybeReady<'a, kvrpcpb::BatchGetResponse> {
-        detecting_reads(|| self.service.batch_get(request))
+        detecting_reads("kv_batch_get", request.context.as_ref(), || self.service.batch_get(request))
     }
 
     fn scan<'a>(&'a self, request: &'a kvrpcpb::ScanRequest) -> MaybeReady<'a, kvrpcpb::ScanResponse> {
-        detecting_reads(|| self.service.scan(request))
+        detecting_reads("kv_scan", request.context.as_ref(), || self.service.scan(request))
     }
 
     fn lock_read<'a>(
         &'a self,
         request: &'a kvrpcpb::LockReadRequest,
     ) -> MaybeReady<'a, kvrpcpb::LockReadResponse> {
-        detecting_reads(|| self.service.lock_read(request))
+        detecting_reads("kv_lock_read", request.context.as_ref(), || self.service.lock_read(request))
     }
 }
 
@@ -139,6 +154,7 @@ macro_rules! dispatch_store {
             match request {
                 $(StoreRequest::$variant(request) => boxed(|| async move {
                     let request: $request = request;
+                    let _span = spans::of_local_request(stringify!($method), request.context.as_ref());
                     let call = pin!(service.$method(request));
                     let response: $response = detect_polls(call).await;
                     Ok::<_, TransportError>(StoreResponse::$variant(response))
@@ -158,7 +174,12 @@ impl Transport for LocalTransport {
     }
 
     fn try_tso(&self, count: u32) -> Option<Timestamp> {
-        self.pd.try_timestamps(count)
+        let span = Span::start(SpanKind::Pd, "tso");
+        let ts = self.pd.try_timestamps(count);
+        if ts.is_none() {
+            span.discard();
+        }
+        ts
     }
 
     fn is_pd_local(&self) -> bool {
@@ -172,10 +193,18 @@ impl Transport for LocalTransport {
         }
     }
 
+    async fn traced_tso(&self, count: u32, callers: &[SpanContext]) -> Result<Timestamp, TransportError> {
+        match self.remote_pd() {
+            Some(remote) => remote.traced_tso(count, callers).await,
+            None => self.tso(count).await,
+        }
+    }
+
     async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
         if let Some(remote) = self.remote_pd() {
             return remote.pd(request).await;
         }
+        let _span = Span::start(SpanKind::Pd, request.name());
         let response = dispatch_pd(&self.pd, request).await;
         response.map_err(|status| TransportError::not_sent(status.message().to_owned()))
     }
@@ -276,6 +305,12 @@ impl Transport for LocalTransport {
     fn with_dedicated_connections(&self) -> Option<Arc<dyn Transport>> {
         let remote = self.remote.as_ref()?.with_dedicated_connections()?;
         Some(Arc::new(self.clone().with_remote(remote)))
+    }
+
+    fn set_release(&self, release: Release) {
+        if let Some(remote) = &self.remote {
+            remote.set_release(release);
+        }
     }
 
     fn invalidate_store(&self, store: StoreId) {

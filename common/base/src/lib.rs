@@ -1,6 +1,6 @@
 //! Resource control for all servers and tools: memory quotas, spill files, cancellation, CPU scheduling,
-//! the progress of statements, supervision and process exit, the units in which limits are configured, the
-//! time, helpers for futures, and a stable hash.
+//! the progress and traces of statements, supervision and process exit, the units in which limits are
+//! configured, the time, helpers for futures, and a stable hash.
 
 pub mod background;
 pub mod checkpoint;
@@ -21,6 +21,7 @@ pub mod stderr;
 pub mod supervisor;
 pub mod system_memory;
 pub mod temp_file;
+pub mod trace;
 pub mod units;
 pub mod usage;
 

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::trace::{Span, SpanKind};
+
 /// Maximum number of plan nodes whose rows are counted.
 const OPERATORS_MAX: usize = 256;
 
@@ -57,11 +59,17 @@ impl std::ops::AddAssign for TableIo {
 }
 
 impl ExecutionStage {
-    /// Sets the stage to `text` until the returned guard is dropped.
+    /// Sets the stage to `text` until the returned guard is dropped. A constant text also names a span of the
+    /// statement. Other texts do not, because they may contain values.
     #[must_use]
     pub fn enter(&self, text: impl Into<Cow<'static, str>>) -> StageGuard<'_> {
-        let previous = std::mem::replace(&mut *self.text.lock(), text.into());
-        StageGuard { stage: self, previous }
+        let text: Cow<'static, str> = text.into();
+        let span = match text {
+            Cow::Borrowed(name) => Span::start(SpanKind::Step, name),
+            Cow::Owned(_) => Span::default(),
+        };
+        let previous = std::mem::replace(&mut *self.text.lock(), text);
+        StageGuard { stage: self, previous, _span: span }
     }
 
     /// Adds to the number of examined rows and index entries.
@@ -156,6 +164,7 @@ impl ExecutionStage {
 pub struct StageGuard<'a> {
     stage: &'a ExecutionStage,
     previous: Cow<'static, str>,
+    _span: Span,
 }
 
 impl Drop for StageGuard<'_> {

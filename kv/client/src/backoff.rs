@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rutile_base::trace::{Span, SpanKind};
 use rutile_proto::ids::RegionId;
 
 use crate::error::{Error, Result};
@@ -35,6 +36,17 @@ impl BackoffKind {
             BackoffKind::ServerBusy => (20, 2000),
             BackoffKind::Rpc => (10, 100),
             BackoffKind::TxnLock => (1, 500),
+        }
+    }
+
+    /// Returns the name of the span of a delay.
+    const fn span_name(self) -> &'static str {
+        match self {
+            BackoffKind::RegionMiss => "backoff: region unavailable",
+            BackoffKind::UpdateLeader => "backoff: new leader",
+            BackoffKind::ServerBusy => "backoff: store busy",
+            BackoffKind::Rpc => "backoff: store unreachable",
+            BackoffKind::TxnLock => "backoff: key locked",
         }
     }
 }
@@ -179,6 +191,7 @@ impl Backoff {
     ///
     /// Returns `error` if the budget is exhausted.
     pub async fn wait_at_least(&mut self, kind: BackoffKind, hint_ms: u64, error: Error) -> Result<()> {
+        let _span = Span::start(SpanKind::Step, kind.span_name());
         match self.next_delay_ms(kind, hint_ms) {
             Some(0) => tokio::task::yield_now().await,
             Some(delay_ms) => tokio::time::sleep(Duration::from_millis(delay_ms)).await,

@@ -134,6 +134,7 @@ impl Client {
             }
         };
         *self.core.release.write() = oldest;
+        self.core.cluster.transport().set_release(oldest);
         Ok(oldest)
     }
 

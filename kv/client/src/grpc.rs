@@ -10,11 +10,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use dashmap::DashMap;
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use parking_lot::Mutex;
 use rutile_base::cpu::RoundTrip;
+use rutile_base::trace::{self, Span, SpanContext, SpanKind};
 use rutile_net::{Dial, root_cause, strip_scheme};
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::import_sst_client::ImportSstClient;
@@ -63,8 +65,17 @@ const STALL_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 const LEADER_SEARCH_DELAY: Duration = Duration::from_millis(100);
 /// Interval at which a wait for a PD leader is logged.
 const LEADER_WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The first release in which requests name the spans of their callers.
+const TRACES_RELEASE: Release = Release(0, 6, 0);
 
 type TsoWaiter = oneshot::Sender<Result<Timestamp, TransportError>>;
+
+/// A request for timestamps that has not been sent yet.
+struct TsoCall {
+    count: u32,
+    caller_spans: Vec<Bytes>,
+    waiter: TsoWaiter,
+}
 
 /// A connection to a store, and its BatchCommands stream.
 struct StoreConnection {
@@ -91,11 +102,13 @@ pub struct GrpcTransport {
     stores: DashMap<(StoreId, usize), Arc<StoreConnection>>,
     pool_size: usize,
     next_slot: AtomicUsize,
-    tso: Mutex<Option<mpsc::Sender<(u32, TsoWaiter)>>>,
+    tso: Mutex<Option<mpsc::Sender<TsoCall>>>,
     /// Shared with the dedicated transports.
     stalls: Arc<StallReports>,
     /// See [`Transport::set_waits_for_pd_leader`]. Shared with the dedicated transports.
     waits_for_leader: Arc<AtomicBool>,
+    /// Whether the cluster has enabled [`TRACES_RELEASE`].
+    sends_spans: AtomicBool,
 }
 
 impl GrpcTransport {
@@ -145,6 +158,7 @@ impl GrpcTransport {
             tso: Mutex::new(None),
             stalls: Arc::default(),
             waits_for_leader: Arc::default(),
+            sends_spans: AtomicBool::new(false),
         }
     }
 
@@ -282,7 +296,7 @@ impl GrpcTransport {
     }
 
     /// Returns the request queue of the TSO stream, reopening the stream if it broke.
-    async fn tso_queue(&self) -> Result<mpsc::Sender<(u32, TsoWaiter)>, TransportError> {
+    async fn tso_queue(&self) -> Result<mpsc::Sender<TsoCall>, TransportError> {
         if let Some(queue) = self.tso.lock().as_ref().filter(|q| !q.is_closed()) {
             return Ok(queue.clone());
         }
@@ -296,6 +310,59 @@ impl GrpcTransport {
         tokio::spawn(run_tso_stream(self.cluster_id, waiters, requests, responses));
         *self.tso.lock() = Some(queue.clone());
         Ok(queue)
+    }
+
+    /// Implements [`Transport::traced_tso`].
+    async fn request_timestamps(
+        &self,
+        count: u32,
+        caller_spans: Vec<Bytes>,
+    ) -> Result<Timestamp, TransportError> {
+        let (waiter, receiver) = oneshot::channel();
+        let queue = self.tso_queue().await;
+        let queue = match queue {
+            Ok(queue) => queue,
+            Err(error) => {
+                self.invalidate_leader().await;
+                return Err(error);
+            }
+        };
+        let lost = || TransportError::not_sent("the timestamp stream was closed");
+        queue.send(TsoCall { count, caller_spans, waiter }).await.map_err(|_| lost())?;
+        let result = match tokio::time::timeout(PD_TIMEOUT, receiver).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => Err(lost()),
+            Err(_) => Err(TransportError::not_sent("TSO request timed out")),
+        };
+        if result.is_err() {
+            *self.tso.lock() = None;
+            self.invalidate_leader().await;
+        }
+        result
+    }
+
+    /// Returns a span in the form in which a request names it, unless the cluster's release lacks that.
+    fn encode_span(&self, context: SpanContext) -> Option<Bytes> {
+        self.sends_spans.load(Ordering::Relaxed).then(|| context.encode().into())
+    }
+
+    /// Starts the span of a call to a store, and names it in the call's requests.
+    #[inline]
+    fn trace_store_call(&self, store: StoreId, requests: &mut [StoreRequest]) -> Span {
+        if trace::is_enabled() { self.start_store_span(store, requests) } else { Span::default() }
+    }
+
+    #[cold]
+    fn start_store_span(&self, store: StoreId, requests: &mut [StoreRequest]) -> Span {
+        let Some(first) = requests.first() else { return Span::default() };
+        let mut span = Span::start(SpanKind::Call, first.name());
+        span.set("rutile.store_id", store.get());
+        if let Some(encoded) = span.context().and_then(|context| self.encode_span(context)) {
+            for request in requests {
+                request.context_mut().get_or_insert_default().trace_id = encoded.clone();
+            }
+        }
+        span
     }
 }
 
@@ -375,7 +442,7 @@ fn to_transport_error(status: &Status) -> TransportError {
 /// Sends TSO requests and delivers the responses, which arrive in request order, to their waiters.
 async fn run_tso_stream(
     cluster_id: ClusterId,
-    mut queue: mpsc::Receiver<(u32, TsoWaiter)>,
+    mut queue: mpsc::Receiver<TsoCall>,
     requests: mpsc::Sender<pdpb::TsoRequest>,
     mut responses: BoxStream<'static, Result<pdpb::TsoResponse, Status>>,
 ) {
@@ -383,8 +450,9 @@ async fn run_tso_stream(
     let failure = loop {
         tokio::select! {
             next = queue.recv() => {
-                let Some((count, waiter)) = next else { return };
-                let header = Some(pdpb::RequestHeader { cluster_id: cluster_id.get(), ..Default::default() });
+                let Some(TsoCall { count, caller_spans, waiter }) = next else { return };
+                let header =
+                    Some(pdpb::RequestHeader { cluster_id: cluster_id.get(), caller_spans, ..Default::default() });
                 waiting.push_back((count, waiter));
                 if requests.send(pdpb::TsoRequest { header, count, ..Default::default() }).await.is_err() {
                     break "the timestamp stream was closed".to_owned();
@@ -411,7 +479,7 @@ async fn run_tso_stream(
     for (_, waiter) in waiting {
         let _ = waiter.send(Err(TransportError::not_sent(failure.clone())));
     }
-    while let Ok((_, waiter)) = queue.try_recv() {
+    while let Ok(TsoCall { waiter, .. }) = queue.try_recv() {
         let _ = waiter.send(Err(TransportError::not_sent(failure.clone())));
     }
 }
@@ -450,34 +518,24 @@ impl Transport for GrpcTransport {
     }
 
     async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
-        let (waiter, receiver) = oneshot::channel();
-        let queue = self.tso_queue().await;
-        let queue = match queue {
-            Ok(queue) => queue,
-            Err(error) => {
-                self.invalidate_leader().await;
-                return Err(error);
-            }
-        };
-        let lost = || TransportError::not_sent("the timestamp stream was closed");
-        queue.send((count, waiter)).await.map_err(|_| lost())?;
-        let result = match tokio::time::timeout(PD_TIMEOUT, receiver).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(lost()),
-            Err(_) => Err(TransportError::not_sent("TSO request timed out")),
-        };
-        if result.is_err() {
-            *self.tso.lock() = None;
-            self.invalidate_leader().await;
-        }
-        result
+        self.request_timestamps(count, Vec::new()).await
     }
 
-    async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
-        let client = self.leader().await?;
+    async fn traced_tso(&self, count: u32, callers: &[SpanContext]) -> Result<Timestamp, TransportError> {
+        let caller_spans = callers.iter().filter_map(|caller| self.encode_span(*caller)).collect();
+        self.request_timestamps(count, caller_spans).await
+    }
+
+    async fn pd(&self, mut request: PdRequest) -> Result<PdResponse, TransportError> {
+        let mut span = Span::start(SpanKind::Call, request.name());
+        if let Some(encoded) = span.context().and_then(|context| self.encode_span(context)) {
+            request.header_mut().get_or_insert_default().caller_spans = vec![encoded];
+        }
+        let client = self.leader().await.inspect_err(|_| span.fail_if(true))?;
         let trip = RoundTrip::begin();
         let result = dispatch_pd(client, request).await;
         trip.end();
+        span.fail_if(result.is_err());
         match result {
             Ok(response) => Ok(response),
             Err(status) => {
@@ -487,7 +545,12 @@ impl Transport for GrpcTransport {
         }
     }
 
-    async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
+    async fn store(
+        &self,
+        store: StoreId,
+        mut request: StoreRequest,
+    ) -> Result<StoreResponse, TransportError> {
+        let mut span = self.trace_store_call(store, std::slice::from_mut(&mut request));
         // A step of a transaction sends its requests for all regions from one thread. On one stream, they
         // share a message.
         let number = match &request {
@@ -497,17 +560,19 @@ impl Transport for GrpcTransport {
             | StoreRequest::Commit(_) => thread_number(),
             _ => self.next_slot.fetch_add(1, Ordering::Relaxed),
         };
-        let connection = self.connection_at(store, number).await?;
+        let connection = self.connection_at(store, number).await.inspect_err(|_| span.fail_if(true))?;
         let trip = RoundTrip::begin();
         match to_batched(request) {
             Ok(cmd) => {
                 let response = connection.stream.call(cmd, STORE_TIMEOUT).await;
                 trip.end();
+                span.fail_if(response.is_err());
                 from_batched(response?).ok_or_else(|| TransportError::unknown("response of an unknown kind"))
             }
             Err(request) => {
                 let response = Box::pin(dispatch_store(connection.client.clone(), request)).await;
                 trip.end();
+                span.fail_if(response.is_err());
                 response.map_err(|status| to_transport_error(&status))
             }
         }
@@ -516,17 +581,22 @@ impl Transport for GrpcTransport {
     async fn store_together(
         &self,
         store: StoreId,
-        requests: Vec<StoreRequest>,
+        mut requests: Vec<StoreRequest>,
     ) -> Vec<Result<StoreResponse, TransportError>> {
+        let mut span = self.trace_store_call(store, &mut requests);
         let connection = match self.connection_at(store, thread_number()).await {
             Ok(connection) => connection,
-            Err(error) => return vec![Err(error); requests.len()],
+            Err(error) => {
+                span.fail_if(true);
+                return vec![Err(error); requests.len()];
+            }
         };
         let batched = |request| to_batched(request).expect("the steps of a commit have a batched form");
         let trip = RoundTrip::begin();
         let results =
             connection.stream.call_together(requests.into_iter().map(batched).collect(), STORE_TIMEOUT).await;
         trip.end();
+        span.fail_if(matches!(results.first(), Some(Err(_))));
         let unknown = || TransportError::unknown("response of an unknown kind");
         results.into_iter().map(|result| from_batched(result?).ok_or_else(unknown)).collect()
     }
@@ -579,6 +649,10 @@ impl Transport for GrpcTransport {
             waits_for_leader: Arc::clone(&self.waits_for_leader),
             ..GrpcTransport::unconnected(self.cluster_id, endpoints)
         }))
+    }
+
+    fn set_release(&self, release: Release) {
+        self.sends_spans.store(release >= TRACES_RELEASE, Ordering::Relaxed);
     }
 
     fn invalidate_store(&self, store: StoreId) {

@@ -10,11 +10,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use rutile_base::future::MaybeReady;
+use rutile_base::trace::SpanContext;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
 use rutile_proto::kvrpcpb::{
     CommandPri, Context, EventFeedRequest, EventFeedResponse, GetRequest, GetResponse,
 };
+use rutile_proto::release::Release;
 use rutile_proto::{coprocessor, errorpb, kvrpcpb, pdpb};
 
 use crate::error::TransportError;
@@ -116,6 +118,10 @@ macro_rules! define_store_rpcs {
             pub fn name(&self) -> &'static str {
                 match self { $(StoreRequest::$variant(_) => stringify!($method),)* }
             }
+
+            pub(crate) fn context_mut(&mut self) -> &mut Option<Context> {
+                match self { $(StoreRequest::$variant(request) => &mut request.context,)* }
+            }
         }
 
         $(impl StoreRpc for $request {
@@ -158,6 +164,18 @@ macro_rules! define_pd_rpcs {
         #[allow(missing_docs, clippy::large_enum_variant)]
         #[derive(Clone, Debug)]
         pub enum PdResponse { $($variant($response),)* }
+
+        impl PdRequest {
+            /// Returns the RPC name, for traces.
+            #[must_use]
+            pub fn name(&self) -> &'static str {
+                match self { $(PdRequest::$variant(_) => stringify!($method),)* }
+            }
+
+            pub(crate) fn header_mut(&mut self) -> &mut Option<pdpb::RequestHeader> {
+                match self { $(PdRequest::$variant(request) => &mut request.header,)* }
+            }
+        }
     };
 }
 
@@ -226,6 +244,15 @@ pub trait Transport: Send + Sync + 'static {
     ///
     /// Fails if the PD leader is unreachable or rejects the request.
     async fn tso(&self, count: u32) -> Result<Timestamp, TransportError>;
+
+    /// Like [`Transport::tso`], for a batch with traced statements. `callers` are their spans.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Transport::tso`].
+    async fn traced_tso(&self, count: u32, _callers: &[SpanContext]) -> Result<Timestamp, TransportError> {
+        self.tso(count).await
+    }
 
     /// Sends one request to the PD leader.
     ///
@@ -319,6 +346,9 @@ pub trait Transport: Send + Sync + 'static {
     fn with_dedicated_connections(&self) -> Option<Arc<dyn Transport>> {
         None
     }
+
+    /// Notes the release that the cluster has enabled, which decides whether requests can name their spans.
+    fn set_release(&self, _release: Release) {}
 
     /// Drops the connections to a store, whose address may have changed.
     fn invalidate_store(&self, _store: StoreId) {}

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rutile_base::cpu::RoundTrip;
 use rutile_base::supervisor;
+use rutile_base::trace::{Span, SpanContext, SpanKind};
 use rutile_proto::ids::Timestamp;
 use tokio::sync::oneshot;
 
@@ -44,6 +45,8 @@ struct BatchState {
     /// `None` until a pooled timestamp is first asked for.
     pool: Option<Pool>,
     waiting: Vec<Waiter>,
+    /// The spans of the waiting callers that are traced.
+    traced: Vec<SpanContext>,
     /// Number of callers whose RPCs have been sent and not answered.
     in_flight: usize,
     /// Whether a task is about to take the waiting callers.
@@ -110,10 +113,14 @@ impl TsoBatcher {
             return Ok(ts);
         }
         let trip = RoundTrip::begin();
+        let span = Span::start(SpanKind::Call, "tso");
         let (waiter, receiver) = oneshot::channel();
         let start = {
             let mut state = self.state.lock();
             state.waiting.push((count, waiter));
+            if let Some(context) = span.context() {
+                state.traced.push(context);
+            }
             state.claim_batch()
         };
         if start {
@@ -142,13 +149,14 @@ impl TsoBatcher {
     /// arrives.
     async fn run(self) {
         loop {
-            let (batch, pool_len) = {
+            let (batch, traced, pool_len) = {
                 let mut state = self.state.lock();
-                (state.take_batch(), if state.pool.is_some() { POOL_LEN } else { 0 })
+                let pool_len = if state.pool.is_some() { POOL_LEN } else { 0 };
+                (state.take_batch(), std::mem::take(&mut state.traced), pool_len)
             };
             let total: u32 = batch.iter().map(|(count, _)| count).sum();
             let requested = Instant::now();
-            let result = self.call(pool_len + total).await;
+            let result = self.call(pool_len + total, &traced).await;
             let has_next = self.state.lock().finish_batch(batch.len());
             match result {
                 Ok(largest) => {
@@ -172,8 +180,11 @@ impl TsoBatcher {
         }
     }
 
-    async fn call(&self, count: u32) -> Result<Timestamp, TransportError> {
-        retry_pd(&*self.transport, || self.transport.tso(count)).await
+    async fn call(&self, count: u32, traced: &[SpanContext]) -> Result<Timestamp, TransportError> {
+        let transport = &*self.transport;
+        let call =
+            || if traced.is_empty() { transport.tso(count) } else { transport.traced_tso(count, traced) };
+        retry_pd(transport, call).await
     }
 }
 

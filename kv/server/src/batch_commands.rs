@@ -22,6 +22,7 @@ use futures::{FutureExt, Stream};
 use parking_lot::Mutex;
 use prost::Message as _;
 use rutile_base::cpu;
+use rutile_base::trace::Span;
 use rutile_kv_engine::blocking_reads::{self, BlockHook};
 use rutile_kv_raftstore::store::together::propose_together;
 use rutile_kv_txn::scheduler::blocking::{account, long_group};
@@ -36,6 +37,7 @@ use tonic::{Status, Streaming};
 use super::client_service::ClientService;
 use super::cluster_id::check_cluster;
 use super::service::Service;
+use super::spans;
 
 /// Maximum number of requests that are served as one.
 const TOGETHER_MAX: usize = 64;
@@ -209,6 +211,8 @@ struct ResponseFuture {
     work: BoxFuture<'static, Option<ResponseCmd>>,
     /// The group of a request that is long work.
     group: Option<Arc<cpu::Group>>,
+    /// Ends with the future, which is dropped as soon as it has completed.
+    _span: Span,
 }
 
 impl Future for ResponseFuture {
@@ -222,18 +226,19 @@ impl Future for ResponseFuture {
 }
 
 macro_rules! dispatch {
-    ($service:expr, $is_client:expr, $id:expr, $cmd:expr, $group:ident, { $($arm:ident => $method:ident,)* }) => {
+    ($service:expr, $is_client:expr, $id:expr, $cmd:expr, $group:ident, $span:ident, { $($arm:ident => $method:ident,)* }) => {
         match $cmd {
             $(Some(RequestCmd::$arm(request)) => {
                 check_cluster($service, request.context.as_ref())?;
                 $group = request.context.as_ref().and_then(long_group);
+                $span = spans::of_remote_request(stringify!($method), request.context.as_ref(), $is_client);
                 let service = $service.clone();
                 if $is_client {
                     let work = Box::pin(async move {
                         let response = ClientService(&service).$method(*request).await;
                         Some(ResponseCmd::$arm(Box::new(response)))
                     });
-                    return Ok(ResponseFuture { id: $id, work, group: $group });
+                    return Ok(ResponseFuture { id: $id, work, group: $group, _span: $span });
                 }
                 Box::pin(async move { Some(ResponseCmd::$arm(Box::new(service.$method(*request).await))) })
             })*
@@ -260,7 +265,8 @@ fn start(
     cmd: Option<RequestCmd>,
 ) -> Result<ResponseFuture, Status> {
     let mut group = None;
-    let work: BoxFuture<'static, Option<ResponseCmd>> = dispatch!(service, is_client, id, cmd, group, {
+    let mut span = Span::default();
+    let work: BoxFuture<'static, Option<ResponseCmd>> = dispatch!(service, is_client, id, cmd, group, span, {
         Get => kv_get,
         Scan => kv_scan,
         Prewrite => kv_prewrite,
@@ -292,5 +298,5 @@ fn start(
         RawCoprocessor => raw_coprocessor,
         GetHealthFeedback => get_health_feedback,
     });
-    Ok(ResponseFuture { id, work, group })
+    Ok(ResponseFuture { id, work, group, _span: span })
 }

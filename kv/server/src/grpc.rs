@@ -20,6 +20,7 @@ use super::client_service::ClientService;
 use super::cluster_id::check_cluster;
 use super::import::ImportService;
 use super::service::Service;
+use super::spans;
 
 /// Maximum request size in bytes. One `BatchCommands` message carries up to 128 requests.
 const MESSAGE_SIZE_BYTES_MAX: usize = 256 << 20;
@@ -111,6 +112,7 @@ macro_rules! unary {
                 let is_client = is_client(&request);
                 let request = request.into_inner();
                 check_cluster(&self.service, request.context.as_ref())?;
+                let _span = spans::of_remote_request(stringify!($open), request.context.as_ref(), is_client);
                 let response = if is_client {
                     detect_polls(Box::pin(ClientService(&self.service).$open(request))).await
                 } else {
@@ -122,6 +124,7 @@ macro_rules! unary {
             $(async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
                 let request = request.into_inner();
                 check_cluster(&self.service, request.context.as_ref())?;
+                let _span = spans::of_remote_request(stringify!($name), request.context.as_ref(), false);
                 Ok(Response::new(self.service.$name(request).await))
             })*
 

@@ -21,6 +21,7 @@ pub mod raft_client;
 pub mod recover;
 pub mod salvage;
 pub mod service;
+pub mod spans;
 pub mod status;
 pub mod store_client;
 mod verify;

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
+use rutile_base::trace::{Span, SpanKind};
 use rutile_proto::etcdserverpb::cluster_server::{Cluster, ClusterServer};
 use rutile_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use rutile_proto::etcdserverpb::lease_server::{Lease, LeaseServer};
@@ -26,6 +27,8 @@ use super::{PdService, audit, completion, forward, http, meta_storage, watch};
 
 /// Maximum request size, large enough for an etcd transaction or a long split report.
 const MESSAGE_SIZE_BYTES_MAX: usize = 32 << 20;
+/// Maximum number of traced statements that get a span for one request.
+const CALLER_SPANS_MAX: usize = 64;
 
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -62,8 +65,19 @@ struct Api(Arc<PdService>);
 #[derive(Clone)]
 struct EtcdApi(Arc<EtcdService>);
 
+/// Starts a span for each traced statement that waits for a request. Several can share a TSO request.
+fn start_spans(name: &'static str, header: Option<&RequestHeader>) -> Vec<Span> {
+    let callers = header.map_or(&[][..], |header| &header.caller_spans[..]);
+    callers.iter().take(CALLER_SPANS_MAX).map(|caller| Span::serve(SpanKind::Pd, name, caller)).collect()
+}
+
+/// Implements unary methods. `#[traced]` is for those whose requests have a `RequestHeader`.
 macro_rules! unary {
-    ($($method:ident, $to:ident, $request:ty, $response:ty;)*) => {
+    (#[traced] $($method:ident, $to:ident, $request:ty, $response:ty;)*) => {
+        unary! { @methods $($method, $to, $request, $response,
+            |request: &$request| start_spans(stringify!($method), request.header.as_ref());)* }
+    };
+    (@methods $($method:ident, $to:ident, $request:ty, $response:ty, $start_spans:expr;)*) => {
         $(
             // This is the expansion of an `async fn` under `async_trait`, which does not process macro
             // invocations.
@@ -75,17 +89,24 @@ macro_rules! unary {
                 'a: 'b,
                 Self: 'b,
             {
-                Box::pin(async move { self.0.$to(request.into_inner()).await.map(Response::new) })
+                Box::pin(async move {
+                    let start: fn(&$request) -> Vec<Span> = $start_spans;
+                    let _spans = start(request.get_ref());
+                    self.0.$to(request.into_inner()).await.map(Response::new)
+                })
             }
         )*
+    };
+    ($($method:ident, $to:ident, $request:ty, $response:ty;)*) => {
+        unary! { @methods $($method, $to, $request, $response, |_| Vec::new();)* }
     };
 }
 
 #[tonic::async_trait]
 impl Pd for Api {
     unary! {
+        #[traced]
         get_members, get_members, GetMembersRequest, GetMembersResponse;
-        get_cluster_info, get_cluster_info, GetClusterInfoRequest, GetClusterInfoResponse;
         bootstrap, bootstrap, BootstrapRequest, BootstrapResponse;
         is_bootstrapped, is_bootstrapped, IsBootstrappedRequest, IsBootstrappedResponse;
         alloc_id, alloc_id, AllocIdRequest, AllocIdResponse;
@@ -117,6 +138,8 @@ impl Pd for Api {
         get_clock, get_clock, GetClockRequest, GetClockResponse;
     }
 
+    unary! { get_cluster_info, get_cluster_info, GetClusterInfoRequest, GetClusterInfoResponse; }
+
     type TsoStream = ResponseStream<TsoResponse>;
 
     /// Sends one response per request, in order. The response headers are sent before the first request is
@@ -128,7 +151,11 @@ impl Pd for Api {
         let service = self.0.clone();
         let responses = request.into_inner().then(move |request| {
             let service = service.clone();
-            async move { service.tso(request?).await }
+            async move {
+                let request = request?;
+                let _spans = start_spans("tso", request.header.as_ref());
+                service.tso(request).await
+            }
         });
         Ok(Response::new(Box::pin(until_error(responses))))
     }

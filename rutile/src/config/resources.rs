@@ -1,5 +1,5 @@
 //! The settings that belong to the process as a whole, whatever roles it runs: its memory limit, its spill
-//! files and its master key.
+//! files, its master key and the export of its traces.
 //!
 //! The defaults of other settings derive from the memory limit, so these are read before the rest of the
 //! file.
@@ -14,10 +14,18 @@ use serde::{Deserialize, Serialize};
 use super::set_option;
 use crate::cli::CommonArgs;
 use crate::error::{Error, Result};
-use crate::permissions;
+use crate::{permissions, traces};
 
 /// The keys of [`Resources`], at the top level of every kind of file.
-pub(super) const KEYS: [&str; 4] = ["memory-limit", "spill-limit", "spill-dir", "encryption-key"];
+pub(super) const KEYS: [&str; 7] = [
+    "memory-limit",
+    "spill-limit",
+    "spill-dir",
+    "encryption-key",
+    "trace-endpoint",
+    "trace-sample-ratio",
+    "trace-rate-limit",
+];
 /// Below this limit, the executable and the fixed buffers would leave no memory for work.
 const MEMORY_LIMIT_MIN: ByteSize = ByteSize::mib(512);
 
@@ -29,6 +37,9 @@ pub struct Resources {
     spill_limit: Option<ByteSize>,
     spill_dir: Option<PathBuf>,
     encryption_key: Option<String>,
+    trace_endpoint: Option<String>,
+    trace_sample_ratio: Option<f64>,
+    trace_rate_limit: Option<u32>,
 }
 
 impl Resources {
@@ -66,10 +77,27 @@ impl Resources {
         set_option(&mut resources.spill_limit, &args.spill_limit);
         set_option(&mut resources.spill_dir, &args.spill_dir);
         set_option(&mut resources.encryption_key, &args.encryption_key);
+        set_option(&mut resources.trace_endpoint, &args.trace_endpoint);
+        set_option(&mut resources.trace_sample_ratio, &args.trace_sample_ratio);
+        set_option(&mut resources.trace_rate_limit, &args.trace_rate_limit);
+        resources.trace_settings()?;
         if resources.memory_limit.is_some_and(|limit| limit < MEMORY_LIMIT_MIN) {
             return Err(Error::Config(format!("memory-limit must be at least {MEMORY_LIMIT_MIN}")));
         }
         Ok(resources)
+    }
+
+    fn trace_settings(&self) -> Result<Option<traces::Settings>> {
+        traces::Settings::new(self.trace_endpoint.as_deref(), self.trace_sample_ratio, self.trace_rate_limit)
+    }
+
+    /// Starts to export traces, if a collector is configured.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the exporter cannot start.
+    pub fn start_tracing(&self) -> Result<()> {
+        self.trace_settings()?.map_or(Ok(()), traces::Settings::start)
     }
 
     /// Reads the master key, if one is configured, and makes it that of the process.

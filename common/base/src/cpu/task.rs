@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::group::{Group, background_group, default_group};
 use super::round_trip::RoundTripClock;
 use super::{Turn, charge, enqueue, record_short, record_short_statement};
+use crate::trace::StatementTrace;
 
 /// CPU time from which a statement is long.
 pub(super) const LONG_CPU: Duration = Duration::from_millis(50);
@@ -25,6 +26,8 @@ pub struct Task {
     /// The number and the total microseconds of the statement's waits for row locks.
     lock_waits: AtomicU64,
     lock_wait_us: AtomicU64,
+    /// The trace of the statement, if it is sampled.
+    pub(crate) trace: Mutex<Option<StatementTrace>>,
     state: Mutex<State>,
     parked: Arc<Parked>,
 }
@@ -75,6 +78,7 @@ impl Task {
             round_trip_clock: RoundTripClock::default(),
             lock_waits: AtomicU64::new(0),
             lock_wait_us: AtomicU64::new(0),
+            trace: Mutex::new(None),
             state: Mutex::new(State {
                 group: default_group(),
                 is_running: false,

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use rutile_base::checkpoint::UNCHARGED_BYTES_MAX;
 use rutile_base::memory::measure;
+use rutile_base::trace::{Span, SpanKind};
 use rutile_error::{Error, Result, Warning};
 use rutile_executor::context::StatementContext;
 use rutile_expr::Expr;
@@ -82,6 +83,7 @@ impl Runner<'_> {
         request: &StatementRequest,
         ctx: &mut StatementContext,
     ) -> Result<Arc<Plan>> {
+        let _span = Span::start(SpanKind::Step, "plan");
         self.frame.statement.prepared_locks = None;
         *ctx.inserted_rows.get_mut() = None;
         let (plan, bytes) = measure(|| self.find_or_build_plan(source, request, ctx));

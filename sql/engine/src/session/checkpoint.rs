@@ -120,6 +120,7 @@ impl Session {
             system_zone_version: _,
             // These end with a statement.
             running: _,
+            sampling: _,
             params: _,
         } = self;
         if !handlers.is_empty() || exemption.is_unconfirmed() {

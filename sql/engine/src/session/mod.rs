@@ -17,6 +17,7 @@ pub mod point_read;
 mod prepare;
 mod queueing;
 pub mod replication;
+mod statement_trace;
 pub(crate) mod ttl;
 
 use std::sync::Arc;
@@ -80,6 +81,7 @@ pub struct Session {
     /// Whether the session runs a statement of the web console.
     is_console: bool,
     running: Option<monitoring::RunningStatement>,
+    sampling: statement_trace::Sampling,
     /// The parameters of the running statement, in case it turns out to be one of the slowest.
     params: Vec<rutile_types::Datum>,
     /// The admission of the running statement or the open transaction.
@@ -227,6 +229,7 @@ impl Session {
             deprecate_eof: login.deprecate_eof,
             is_console: false,
             running: None,
+            sampling: Default::default(),
             params: Vec::new(),
             permit: None,
             system_zone_version: 0,
@@ -428,6 +431,7 @@ impl Session {
             let command = if request.prepared.is_some() { "Execute" } else { "Query" };
             let options = request.parse_options.unwrap_or_else(|| self.settings().parse);
             self.frame.cancel = self.connection.begin(command, Some((request.text.clone(), options)));
+            self.begin_trace(&request.text, options, request.prepared);
             self.begin_record(&statement, &request, options);
             self.connection.status.lock().counters[Counter::Questions] += 1;
             self.frame.state.begin_statement();

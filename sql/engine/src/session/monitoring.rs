@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::statement_trace::TracedStatement;
 use super::{Session, StatementRequest, plan_samples};
 use crate::instance::now_micros;
 use crate::runner::StatementState;
@@ -139,6 +140,7 @@ impl Session {
                 self.caller().runner().spawn_plan_verification(verification, &execution);
             }
         }
+        self.end_trace();
         self.params.clear();
         self.connection.stage.clear_operator_rows();
         statement.restore_variables(&self.frame.state);
@@ -177,6 +179,11 @@ impl Session {
             let changes = self.txn.open.iter().flat_map(|open| open.changes());
             let mut activity = self.connection.activity.lock();
             activity.properties.rows_modified = changes.map(|change| change.modified).sum();
+        }
+        if self.is_traced() {
+            let RunningStatement { command, options, .. } = running;
+            let traced = TracedStatement { command, text: &statement.text, options, summary: &summary };
+            self.describe_trace(&traced, execution);
         }
         let wanted = summary.add(execution, now, &statement.text, running.options);
         if let Some(plan) = plan.filter(|_| wanted.plan) {

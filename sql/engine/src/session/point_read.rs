@@ -12,6 +12,7 @@ use rutile_monitor::status::Counter;
 use rutile_types::Datum;
 
 use super::monitoring::FinishedStatement;
+use super::statement_trace::TracedStatement;
 use super::{OkInfo, Session};
 use crate::plan_cache::CachedStatement;
 use crate::runner::point_read;
@@ -28,7 +29,8 @@ pub struct PointReadResult {
 
 impl Session {
     /// Runs a cached point get synchronously. `prepared` is the statement's id, if it is prepared. Returns
-    /// `None`, without side effects, if the statement must take the normal path.
+    /// `None` if the statement must take the normal path. That has no side effects, except that the
+    /// statement's trace may have begun.
     pub fn try_point_read(
         &mut self,
         cached: &CachedStatement,
@@ -51,6 +53,8 @@ impl Session {
         }
         self.follow_system_zone();
         self.enter_group(None);
+        let options = cached.shape.options;
+        self.begin_trace(text, options, prepared);
         let start = Instant::now();
         let (plan, read, row) = point_read::try_read(cached, text, params, &self.frame, &self.txn)?;
         let summary = match prepared {
@@ -61,8 +65,12 @@ impl Session {
         let rows = u64::from(row.is_some());
         let elapsed = now.saturating_duration_since(start);
         let execution = Execution { elapsed, rows_sent: rows, rows_examined: rows, ..Execution::default() };
-        let options = cached.shape.options;
         summary.add(&execution, now, text, options);
+        let command = Some(Counter::ComSelect);
+        if self.is_traced() {
+            self.describe_trace(&TracedStatement { command, text, options, summary: &summary }, &execution);
+        }
+        self.end_trace();
         let settings = self.settings();
         let outcome = self.txn.outcome.take();
         self.log_if_slow(&settings, &execution, text, options, false);
@@ -73,7 +81,6 @@ impl Session {
         counters.count_execution(&execution, true);
         let io = TableIo { searches: 1, fetches: rows, ..TableIo::default() };
         counters.count_io(IoTarget { table: read.table().0, index: None }, io);
-        let command = Some(Counter::ComSelect);
         let finished =
             FinishedStatement { command, prepared, text, options, summary, uses_storage: true, outcome };
         self.record_events(&mut status, &settings, finished, &execution, now);
