@@ -39,11 +39,12 @@ pub(super) fn apply(
         fix_join_order(&mut plan);
     }
     let case = scope.name_case;
+    let mut orders = Vec::new();
     for hint in hints {
         let tables = resolve_hint_tables(&plan, hint, scope, warnings);
         match hint.name.as_str() {
             "JOIN_FIXED_ORDER" | "STRAIGHT_JOIN" => fix_join_order(&mut plan),
-            "JOIN_ORDER" | "JOIN_PREFIX" | "LEADING" => plan = apply_leading(case, plan, &tables),
+            "JOIN_ORDER" | "JOIN_PREFIX" | "LEADING" => orders.push(tables),
             "HASH_JOIN" | "BNL" => set_method(case, &mut plan, &tables, JoinMethod::Hash),
             "MERGE_JOIN" => set_method(case, &mut plan, &tables, JoinMethod::Merge),
             "INL_JOIN" | "TIDB_INLJ" | "INL_HASH_JOIN" => {
@@ -55,6 +56,10 @@ pub(super) fn apply(
             }
             _ => {}
         }
+    }
+    // Reordering comes last: it puts the join below a filter, where the other hints do not find its tables.
+    for tables in orders {
+        plan = apply_leading(case, plan, &tables);
     }
     plan
 }
