@@ -1,7 +1,7 @@
 //! Extension comments, such as `/*T![ttl] TTL_ENABLE='ON' */`. MySQL ignores them, and Rutile reads them like
 //! version comments, provided that they hold only the clauses that they name. The syntax is TiDB's.
 
-use crate::ast::{GroupAction, GroupOption, ReplicaStatement, ShowTarget, Statement};
+use crate::ast::{GroupAction, GroupOption, ReplicaStatement, ShowTarget, SourceOption, Statement};
 
 const OPENING: &[u8] = b"/*T![";
 /// Bounds the search for the end of the list of names.
@@ -62,7 +62,7 @@ impl Extension {
 impl Statement {
     /// Returns whether MySQL lacks this kind of statement.
     pub(crate) fn is_extension(&self) -> bool {
-        use {GroupOption as G, ReplicaStatement as R, ShowTarget as T, Statement as S};
+        use {GroupOption as G, ShowTarget as T, Statement as S};
         match self {
             S::Admin(_)
             | S::Backup(_)
@@ -71,10 +71,10 @@ impl Statement {
             | S::RecycleBin(_)
             | S::SplitTable(_)
             | S::Undo(_) => true,
-            S::Replica(replica) => matches!(**replica, R::Hold { .. } | R::Release | R::AllowWrites),
+            S::Replica(replica) => replica.is_extension(),
             S::ResourceGroup(group) => {
                 let is_ours =
-                    |option: &G| matches!(option, G::Weight(_) | G::MemoryLimitBytes(_) | G::QueryLimit(_));
+                    |option: &G| !matches!(option, G::System(_) | G::Enabled(_) | G::ThreadPriority(_));
                 let is_type = |option: &G| matches!(option, G::System(_));
                 group.is_conditional
                     || match &group.action {
@@ -100,6 +100,34 @@ impl Statement {
                     | T::Tasks { .. }
             ),
             _ => false,
+        }
+    }
+}
+
+impl ReplicaStatement {
+    /// Returns whether MySQL lacks this statement or one of its options. It lists what MySQL has, so that a
+    /// new statement or option counts as an extension.
+    fn is_extension(&self) -> bool {
+        use SourceOption as O;
+        match self {
+            Self::ChangeSource(options) => !options.iter().all(|option| {
+                matches!(
+                    option,
+                    O::Host(_)
+                        | O::Port(_)
+                        | O::User(_)
+                        | O::Password(_)
+                        | O::Ssl(_)
+                        | O::SslCa(_)
+                        | O::SslVerifyServerCert(_)
+                        | O::GetPublicKey
+                        | O::LogFile(_)
+                        | O::LogPos(_)
+                        | O::AutoPosition(_)
+                )
+            }),
+            Self::ChangeFilter(_) | Self::Start | Self::Stop | Self::Reset => false,
+            _ => true,
         }
     }
 }

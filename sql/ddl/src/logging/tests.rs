@@ -92,6 +92,10 @@ fn statements_in_programs_are_hidden_from_mysql_only() {
             "SHOW BACKUPS",
             "ADMIN CHECK TABLE t",
             "CREATE RESOURCE GROUP g PRIORITY = LOW",
+            "ALTER RESOURCE GROUP g ACCOUNT_LIMIT = (EVENTS = 2)",
+            "ADMIN RECOPY REPLICA TABLE d.t",
+            "ADMIN CHECK REPLICA SOURCE '1'",
+            "CHANGE REPLICATION SOURCE TO SOURCE_PORT = 1, COPY_THREADS = 2",
         ] {
             let logged = logged(with(statement));
             assert_eq!(for_mysql(&logged), failing);
@@ -101,7 +105,9 @@ fn statements_in_programs_are_hidden_from_mysql_only() {
             );
         }
         assert_eq!(for_mysql(&logged(with("PURGE TABLE `*/ DROP TABLE t; /*`"))), failing);
-        assert_eq!(logged(with("SHOW TABLES")), with("SHOW TABLES"));
+        for statement in ["SHOW TABLES", "STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_PORT = 1"] {
+            assert_eq!(logged(with(statement)), with(statement));
+        }
     }
 }
 
