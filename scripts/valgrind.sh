@@ -30,6 +30,11 @@ check_file() {
     kv/engine/src/encryption.rs) run_tests -p rutile-kv-engine --lib tests::encrypted_files_ ;;
     # This is the allocator of all tests in its executable. The module's own test is too large for valgrind.
     kv/server/tests/integration/many_regions.rs) run_tests -p rutile-kv-server --test integration reads_return_written_values ;;
+    # The signal handler has the kernel read the stack, including its undefined parts. Valgrind sends most signals to
+    # idle threads, so the test that waits for samples in the unwinder would take too long.
+    common/profile/src/cpu.rs)
+      VALGRIND_OPTS=--undef-value-errors=no run_tests -p rutile-profile --lib -- cpu::tests:: --skip inside_the_allocator
+      ;;
     # Its one declaration is compiled only into the instrumented build. The exemption covers no further code.
     rutile/src/main.rs) [ "$(grep -cE "$unsafe_code" "$1")" = 1 ] ;;
     *) run_unit_tests "$1" ;;

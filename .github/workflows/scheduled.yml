@@ -36,6 +36,7 @@ jobs:
           - soak-nemesis
           - soak-faults
           - soak-proxy
+          - soak-profiles
           - soak-schema
           - soak-schema-enumerations
           - soak-security

@@ -16,6 +16,7 @@ mod charts;
 mod damage;
 mod encryption;
 pub mod findings;
+mod flame_graph;
 mod heat;
 pub mod hot_spots;
 mod login;
@@ -49,6 +50,8 @@ struct Console {
     /// Key that signs login sessions. All servers use the same key.
     secret: OnceLock<ring::hmac::Key>,
     ended_sessions: Mutex<login::EndedSessions>,
+    /// The latest profile that was taken on the profiles page.
+    profile: Mutex<Option<Arc<rutile_profile::Profile>>>,
 }
 
 /// Serves the pages of the status port, and records history and assesses the cluster until the server stops.
@@ -64,6 +67,7 @@ pub fn serve(
             assessment: Mutex::default(),
             secret: OnceLock::new(),
             ended_sessions: Mutex::default(),
+            profile: Mutex::default(),
         });
         let assessed = Arc::clone(&console);
         let metrics: ExtraMetrics = Arc::new(move || extra_metrics() + &assessed.health_metrics());

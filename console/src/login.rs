@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, header};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use ring::hmac;
 use rutile_auth::{Account, AuthPlugin, GlobalPrivilege as Global, SecurityContext, password};
 use rutile_base::clock::now_ms;
@@ -23,6 +24,8 @@ use tokio::sync::Semaphore;
 use crate::Console;
 
 const SESSION_TTL_S: u64 = 12 * 3600;
+/// The longest user and password in a header. The login form has the same limit.
+const CREDENTIALS_BYTES_MAX: usize = 1024;
 /// The key of the [`EndedSessions`].
 const ENDED_SESSIONS_KEY: &[u8] = b"mconsole/e";
 /// Time after which a request relies on the server's copy of them, because the console must work without the
@@ -187,42 +190,78 @@ pub async fn log_in(
 ) -> Result<String> {
     let host = client_host(caller);
     let session = async {
-        let denied = Error::AccessDenied {
-            user: user.to_owned(),
-            host: host.clone(),
-            using_password: if input_password.is_empty() { "NO" } else { "YES" },
-        };
-        // Guard against DNS rebinding: an empty password is accepted only if the server was addressed by IP
-        // or as localhost.
-        let is_direct = site == "localhost" || site.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        let login_account = find_login_account(console, user, &host, tls_session)
-            .filter(|_| is_direct || !input_password.is_empty());
-        let is_verified =
-            verify_password(login_account.as_ref().map(|(account, _)| Arc::clone(account)), input_password)
-                .await;
-        let Some((account, access)) = login_account else { return Err(denied) };
-        console.instance.failed_logins.record(&account.name, &host, is_verified).await?;
-        if !is_verified {
-            return Err(denied);
-        }
-        access.check_global(&[Global::PROCESS])?;
+        let (account, _) = check_account(console, &host, tls_session, site, user, input_password).await?;
         let claim =
             format!("{}.{}.{:x}", hex::encode(user), now_ms() / 1000 + SESSION_TTL_S, rand::random::<u64>());
         let signature = hmac::sign(secret(console).await?, &signed_payload(&claim, &account));
         Ok(format!("{claim}.{}", hex::encode(signature)))
+    };
+    audited(console, user, &host, session.await).await
+}
+
+/// Returns the user and the password of a request with HTTP's Basic authentication.
+pub fn basic_credentials(headers: &HeaderMap) -> Option<(String, String)> {
+    let (scheme, encoded) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let decoded = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
+    let (user, password) = decoded.split_once(':')?;
+    let is_valid = scheme.eq_ignore_ascii_case("basic") && decoded.len() <= CREDENTIALS_BYTES_MAX;
+    is_valid.then(|| (user.to_owned(), password.to_owned()))
+}
+
+/// Like [`log_in`], for a single request. Returns the account's privileges instead of a session.
+///
+/// # Errors
+///
+/// Fails if the credentials are wrong, or the account is blocked or lacks PROCESS.
+pub async fn check_request(
+    console: &Console,
+    caller: RemoteAddr,
+    tls_session: Option<&TlsSession>,
+    site: &str,
+    user: &str,
+    input_password: String,
+) -> Result<SecurityContext> {
+    let host = client_host(caller);
+    let checked = check_account(console, &host, tls_session, site, user, input_password).await;
+    audited(console, user, &host, checked.map(|(_, access)| access)).await
+}
+
+/// Checks the credentials, counts a wrong password, and returns the account if it may use the console.
+async fn check_account(
+    console: &Console,
+    host: &str,
+    tls_session: Option<&TlsSession>,
+    site: &str,
+    user: &str,
+    input_password: String,
+) -> Result<(Arc<Account>, SecurityContext)> {
+    let denied = Error::AccessDenied {
+        user: user.to_owned(),
+        host: host.to_owned(),
+        using_password: if input_password.is_empty() { "NO" } else { "YES" },
+    };
+    // Guard against DNS rebinding: an empty password is accepted only if the server was addressed by IP or as
+    // localhost.
+    let is_direct = site == "localhost" || site.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    let login_account = find_login_account(console, user, host, tls_session)
+        .filter(|_| is_direct || !input_password.is_empty());
+    let is_verified =
+        verify_password(login_account.as_ref().map(|(account, _)| Arc::clone(account)), input_password).await;
+    let Some((account, access)) = login_account else { return Err(denied) };
+    console.instance.failed_logins.record(&account.name, host, is_verified).await?;
+    if !is_verified {
+        return Err(denied);
     }
-    .await;
-    let error = session.as_ref().map_or_else(Error::code, |_| 0);
-    let written = console.instance.add_audit_event(&Event {
-        event: "console login",
-        user,
-        host: &host,
-        error,
-        statement: None,
-        is_change: false,
-    });
-    written.await;
-    session
+    access.check_global(&[Global::PROCESS])?;
+    Ok((account, access))
+}
+
+/// Writes the outcome of a login to the audit log, and returns it.
+async fn audited<T>(console: &Console, user: &str, host: &str, outcome: Result<T>) -> Result<T> {
+    let error = outcome.as_ref().map_or_else(Error::code, |_| 0);
+    let event = Event { event: "console login", user, host, error, statement: None, is_change: false };
+    console.instance.add_audit_event(&event).await;
+    outcome
 }
 
 async fn verify_password(account: Option<Arc<Account>>, input_password: String) -> bool {

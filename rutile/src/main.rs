@@ -4,15 +4,16 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use rutile::cli::Cli;
+use rutile::cli::{Cli, Command};
 use rutile::memory::Mimalloc;
 use rutile::{error, memory, permissions, runtime};
 use rutile_base::memory::{CountingAllocator, ThreadCache};
 use rutile_base::{cpu, exit, supervisor};
+use rutile_profile::heap::SamplingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: CountingAllocator<ThreadCache<Mimalloc>> = CountingAllocator(ThreadCache(Mimalloc));
+static ALLOCATOR: CountingAllocator<SamplingAllocator<ThreadCache<Mimalloc>>> =
+    CountingAllocator(SamplingAllocator(ThreadCache(Mimalloc)));
 
 /// Raises the soft limit on open files, which is often 1,024, to the hard limit. `rutile doctor` reports a
 /// low one.
@@ -24,8 +25,11 @@ fn raise_open_files_limit() {
 }
 
 fn main() -> ExitCode {
-    permissions::create_files_privately();
-    let cli = Cli::parse();
+    let cli = Cli::from_process();
+    // Manual pages are for all users of the machine.
+    if !matches!(cli.command, Some(Command::Manpages { .. })) {
+        permissions::create_files_privately();
+    }
     raise_open_files_limit();
     let runtime = match runtime::build("rutile-worker") {
         Ok(runtime) => runtime,

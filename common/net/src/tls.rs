@@ -307,6 +307,14 @@ pub fn read_authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, Str
     certificates(&name, &std::fs::read(path).map_err(|error| format!("cannot read {name}: {error}"))?)
 }
 
+/// Returns the role of a caller on a port with [`ClientAuth::Deferred`]. It is `Anonymous` unless the caller
+/// has a valid certificate of the cluster's CAs.
+#[must_use]
+pub fn verified_role(session: &TlsSession) -> CertRole {
+    let certificate = session.chain.first().filter(|_| verify_client(session, None).is_ok());
+    certificate.map_or(CertRole::Anonymous, CertRole::from_certificate)
+}
+
 /// Verifies a client's certificate with the CAs that are now in `authority_file`, or else with the cluster's
 /// CAs.
 ///

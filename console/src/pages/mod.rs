@@ -4,6 +4,7 @@ mod cluster;
 mod heat;
 mod jobs;
 mod overview;
+mod profiles;
 mod runbook;
 mod sessions;
 mod statement;
@@ -37,7 +38,7 @@ use crate::login::{self, ConsoleUser};
 use crate::window::Window;
 use crate::{Console, charts, units};
 
-const PAGES: [(&str, &str); 8] = [
+const PAGES: [(&str, &str); 9] = [
     ("/", "Overview"),
     ("/cluster", "Cluster"),
     ("/tables", "Tables"),
@@ -46,6 +47,7 @@ const PAGES: [(&str, &str); 8] = [
     ("/sessions", "Sessions"),
     ("/jobs", "Jobs"),
     ("/undo", "Undo"),
+    (profiles::PATH, "Profiles"),
 ];
 /// The page that only findings link to.
 const RUNBOOK: (&str, &str) = ("/runbook", "Runbook");
@@ -61,6 +63,9 @@ const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; style-src 'self'; img-src data:; form-action 'self'; frame-ancestors 'none'";
 
 pub fn router(console: Arc<Console>) -> Router {
+    let profile_files = rutile_profile::http::router()
+        .route(profiles::DOWNLOAD_PATH, get(profiles::download))
+        .route_layer(middleware::from_fn_with_state(Arc::clone(&console), profiles::require_administrator));
     Router::new()
         .route("/", get(async |request: PageRequest| request.page(overview::page(&request)).await))
         .route("/cluster", get(async |request: PageRequest| request.page(cluster::page(&request)).await))
@@ -79,6 +84,8 @@ pub fn router(console: Arc<Console>) -> Router {
         .route("/jobs", get(async |request: PageRequest| request.page(jobs::page(&request)).await))
         .route("/undo", get(async |request: PageRequest| request.page(undo::page(&request)).await))
         .route(RUNBOOK.0, get(async |request: PageRequest| request.page(runbook::page(&request)).await))
+        .route(profiles::PATH, get(profiles::page).post(profiles::take))
+        .merge(profile_files)
         .route("/login", get(async || login_page(None)).post(log_in))
         .route("/logout", post(log_out))
         .route("/style.css", get(async || ([(header::CONTENT_TYPE, "text/css")], include_str!("style.css"))))

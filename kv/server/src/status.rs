@@ -1,4 +1,4 @@
-//! The HTTP status port: `/metrics` (Prometheus), `/status`, `/config`.
+//! The HTTP status port: `/metrics` (Prometheus), `/status`, `/config` and profiles.
 
 use std::sync::Arc;
 
@@ -68,4 +68,5 @@ pub(super) fn router(config: Config, cluster_id: u64, raft: Arc<RaftStore>) -> R
         )
         .route("/status", get(status))
         .route("/config", get(move || async move { axum::Json((*config).clone()) }))
+        .merge(rutile_profile::http::router())
 }

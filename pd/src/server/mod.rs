@@ -241,7 +241,7 @@ impl Server {
     pub fn serve(&self, listener: TcpListener) -> BoxFuture<'_, Result<SocketAddr>> {
         Box::pin(async move {
             let address = listener.local_addr().map_err(Error::io("client address"))?;
-            let mut router = grpc::router(self.service.clone());
+            let mut router = grpc::router(self.service.clone()).merge(rutile_profile::http::router());
             if self.service.roster.members.is_node {
                 router = router
                     .merge(peers::router(self.service.roster.clone(), self.inbox.clone()))

@@ -1,6 +1,6 @@
 """Runs a workload on one SQL server and checks the console of another in Chromium.
 
-Usage: console.py first-visit|work|afterwards SQL_PORT CONSOLE_URL
+Usage: console.py first-visit|profiles|work|afterwards SQL_PORT CONSOLE_URL
 """
 
 import contextlib
@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pymysql
 from playwright.sync_api import expect, sync_playwright
 
-PAGES = ["", "cluster", "tables", "heat", "statements", "sessions", "jobs", "undo"]
+PAGES = ["", "cluster", "tables", "heat", "statements", "sessions", "jobs", "undo", "profiles"]
 PICTURES = os.environ.get("CONSOLE_PICTURES")
 PORT, SITE = int(sys.argv[2]), sys.argv[3]
 
@@ -190,6 +190,25 @@ def first_visit(page):
     shows(page, "cluster", "(?i)store")
 
 
+def profiles(page):
+    """Takes a heap profile and zooms in on its flame graph, and then takes a CPU profile."""
+    holder = session(*(f"SET @v{n} = REPEAT('x', 50000000)" for n in range(4)))
+    log_in(page, "root", "")
+    page.set_default_timeout(120_000)
+    page.get_by_role("link", name="Profiles").click()
+    page.get_by_role("button", name="Show the heap").click()
+    frames = page.get_by_role("region", name="Flame graph").locator("a")
+    frame = frames.filter(has_text="rutile_engine").last
+    name = frame.locator("title").text_content()
+    with page.expect_navigation():
+        frame.click()
+    assert frames.filter(has_text=name).last.locator("rect").get_attribute("width") == "1200.0"
+    picture(page, "heap")
+    holder.connection.close()
+    page.get_by_role("button", name="Record the CPU").click()
+    expect(page.locator("main")).to_contain_text("of CPU time in")
+
+
 def afterwards(page):
     """Checks the console after all SQL servers were restarted and one store was stopped."""
     session()
@@ -204,5 +223,5 @@ with sync_playwright() as playwright:
     tab = browser.new_page(ignore_https_errors=True, viewport={"width": 1240, "height": 760})
     asked = []
     tab.on("request", lambda request: asked.append(request.url))
-    {"first-visit": first_visit, "work": work, "afterwards": afterwards}[sys.argv[1]](tab)
+    {"first-visit": first_visit, "profiles": profiles, "work": work, "afterwards": afterwards}[sys.argv[1]](tab)
     assert all(url.startswith(SITE) for url in asked), asked

@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 const LAYERS: &[(&str, &str)] = &[
     ("common/encryption", ""),
     ("common/base", "encryption"),
+    ("common/profile", "base"),
     ("common/runs", "base"),
     ("proto", ""),
     ("common/health", "proto"),
     ("common/net", "base health proto"),
     ("proxy", "net"),
-    ("pd", "base encryption health net proto"),
+    ("pd", "base encryption health net profile proto"),
     ("sql/spatial", ""),
     ("kv/client-error", ""),
     ("sql/error", "base client-error"),
@@ -24,7 +25,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("kv/raftstore", "base health kv-engine net proto"),
     ("kv/txn", "base kv-engine kv-raftstore proto"),
     ("kv/copr", "base error expr kv-engine kv-raftstore kv-txn operators proto types"),
-    ("kv/server", "base encryption health kv-copr kv-engine kv-raftstore kv-txn net proto"),
+    ("kv/server", "base encryption health kv-copr kv-engine kv-raftstore kv-txn net profile proto"),
     ("kv/client", "base client-error net proto runs"),
     ("sql/parser", "base error spatial types"),
     ("sql/auth", "base error parser"),
@@ -64,14 +65,14 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "console",
         "auth backup base binlog catalog client cluster engine error executor health history monitor net \
-         proto schema server",
+         profile proto schema server",
     ),
     ("tools/import", "mariadb parser transfer types"),
     ("tools/migrate", "mariadb parser replication schema transfer types"),
     (
         "rutile",
         "backup base catalog client cluster console encryption engine health import kv-engine \
-         kv-raftstore kv-server kv-txn migrate net parser pd proto proxy schema server transfer",
+         kv-raftstore kv-server kv-txn migrate net parser pd profile proto proxy schema server transfer",
     ),
 ];
 
