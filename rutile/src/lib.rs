@@ -5,10 +5,12 @@
 mod output;
 
 pub mod backup;
+pub mod bug_report;
 pub mod cert;
 pub mod cli;
 pub mod config;
 pub mod ctl;
+mod diagnostics;
 pub mod doctor;
 pub mod encrypt;
 pub mod error;
@@ -29,6 +31,7 @@ pub mod release;
 pub mod runtime;
 pub mod security;
 pub mod status_port;
+pub mod traces;
 pub mod waiting;
 
 use cli::{Cli, Command};
@@ -61,6 +64,8 @@ pub fn run(cli: Cli, runtime: &tokio::runtime::Runtime) -> Result<()> {
             Some(Command::Cert(command)) => cert::run(&command),
             Some(Command::Encrypt(args)) => encrypt::run(&args),
             Some(Command::Doctor(args)) => doctor::run(&args).await,
+            Some(Command::BugReport(args)) => bug_report::run(&args).await,
+            Some(Command::Manpages { dir }) => Cli::write_manual_pages(&dir),
             Some(Command::Recover(args)) => recover::run(&args).await,
             Some(Command::Completions { shell }) => {
                 Cli::print_completions(shell);

@@ -13,7 +13,10 @@ use tracing::field::{Field, Visit};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FmtSpan, FormatFields, Writer};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
+use crate::diagnostics;
 use crate::error::{Error, Result};
 
 /// Maximum time that a panicking thread waits for its message to be written.
@@ -37,6 +40,8 @@ pub fn init(level: &str) -> Result<()> {
         .with_writer(|| QueuedStderr)
         .with_ansi(false)
         .with_span_events(FmtSpan::NONE)
+        .finish()
+        .with(diagnostics::RecentLog)
         .try_init();
     // A subscriber that is already installed belongs to a test, so keep it.
     if result.is_ok() {
@@ -106,6 +111,7 @@ fn log_panic(info: &PanicHookInfo<'_>) {
         text += &backtrace.to_string();
     }
     stderr::write(text.as_bytes());
+    diagnostics::record_panic(info);
     // The panic may abort the process.
     stderr::flush(PANIC_FLUSH_TIMEOUT);
 }

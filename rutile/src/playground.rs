@@ -67,9 +67,10 @@ impl SqlServer {
             peers.advertise_sql_address(advertised_sql_address(bound, status.peer_address()?, &peer_address));
         }
         let status = StatusPort::open(status.register()?, &peers);
-        let sql = rutile_server::Server::start(config, client, peers, port)
+        let sql = rutile_server::Server::start(config, client, Arc::clone(&peers), port)
             .await
             .map_err(|error| Error::Sql(error.to_string()))?;
+        crate::diagnostics::add_sql_server(sql.instance(), &peers);
         let console = supervisor::spawn(
             "console",
             rutile_console::serve(Arc::clone(sql.instance()), status, extra_metrics),

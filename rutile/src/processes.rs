@@ -31,6 +31,7 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
     if args.common.print_config {
         return config::print(&resources, &config);
     }
+    crate::diagnostics::install(&resources, &config);
     config.kv.master_key = resources.install_master_key()?;
     config.pd.master_key = config.kv.master_key.clone();
     if !config.ephemeral {
@@ -40,6 +41,7 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
     let data_dir = (!config.ephemeral).then_some(config.data_dir.as_path());
     resources.protect_files(data_dir, Some(&config.sql));
     resources.apply(data_dir);
+    resources.start_tracing()?;
     // `sql_host` needs no certificate, because the MySQL port has its own accounts and TLS.
     security::init_server_tls(&args.common, &[&join_host_port(&config.host, config.sql_port)])?;
     let mut signals = StopSignals::install()?;
@@ -68,11 +70,13 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
     if args.common.print_config {
         return config::print(&resources, &config);
     }
+    crate::diagnostics::install(&resources, &config);
     config.master_key = resources.install_master_key()?;
     encrypt::check_data_dir(&config.data_dir, config.master_key.as_ref())?;
     logging::init(config::log_level(&args.common))?;
     resources.protect_files(Some(&config.data_dir), None);
     resources.apply(Some(&config.data_dir));
+    resources.start_tracing()?;
     let mut signals = StopSignals::install()?;
     security::init_server_tls(
         &args.common,
@@ -115,11 +119,13 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     if args.common.print_config {
         return config::print(&resources, &config);
     }
+    crate::diagnostics::install(&resources, &config);
     config.master_key = resources.install_master_key()?;
     encrypt::check_data_dir(&config.data_dir, config.master_key.as_ref())?;
     logging::init(config::log_level(&args.common))?;
     resources.protect_files(Some(&config.data_dir), None);
     resources.apply(Some(&config.data_dir));
+    resources.start_tracing()?;
     let mut signals = StopSignals::install()?;
     security::init_server_tls(&args.common, &[&config.addr, &config.status_addr])?;
     prepare_dir(&config.data_dir)?;
@@ -192,10 +198,12 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     if args.common.print_config {
         return config::print(&resources, &config);
     }
+    crate::diagnostics::install(&resources, &config);
     resources.install_master_key()?;
     logging::init(config::log_level(&args.common))?;
     resources.protect_files(None, Some(&config));
     resources.apply(None);
+    resources.start_tracing()?;
     let mut signals = StopSignals::install()?;
     security::init_server_tls(&args.common, &[&config.addr.to_string(), &config.status_addr.to_string()])?;
     let port = Port::claim(&config.addr.to_string(), "MySQL protocol", "--addr")?;

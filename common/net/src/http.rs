@@ -52,35 +52,56 @@ pub fn call_within<'a>(
     path: &'a str,
     body: Option<&'a Value>,
 ) -> BoxFuture<'a, Result<Value, Error>> {
-    Box::pin(async move {
-        let address = strip_scheme(address);
-        let exchange = async {
-            let stream = TokioIo::new(connect(address, b"http/1.1").await?);
-            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-            tokio::spawn(connection);
-            let request = Request::builder()
-                .method(method)
-                .uri(path)
-                .header(header::HOST, address)
-                .header(header::CONTENT_TYPE, "application/json");
-            let (head, body) = sender
-                .send_request(request.body(body.map(Value::to_string).unwrap_or_default())?)
-                .await?
-                .into_parts();
-            Ok::<_, axum::BoxError>((head.status, to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await?))
-        };
-        let response =
-            tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| Err("no answer".into()));
-        let (status, body) = response.map_err(|error| Error::Unreachable {
-            address: address.to_owned(),
-            reason: root_cause(&*error),
-        })?;
-        let text = String::from_utf8_lossy(&body);
-        let value: Value = serde_json::from_str(&text).unwrap_or_else(|_| Value::from(&*text));
-        if status.is_success() {
-            Ok(value)
-        } else {
-            Err(Error::Rejected(value["error"].as_str().unwrap_or(text.trim_end()).to_owned()))
-        }
-    })
+    Box::pin(async move { Ok(decode(&send(timeout, address, method, path, body).await?)) })
+}
+
+/// Gets a response body as it is.
+///
+/// # Errors
+///
+/// Fails like [`call`].
+pub fn download<'a>(
+    timeout: Duration,
+    address: &'a str,
+    path: &'a str,
+) -> BoxFuture<'a, Result<Vec<u8>, Error>> {
+    Box::pin(send(timeout, address, "GET", path, None))
+}
+
+fn decode(body: &[u8]) -> Value {
+    let text = String::from_utf8_lossy(body);
+    serde_json::from_str(&text).unwrap_or_else(|_| Value::from(&*text))
+}
+
+async fn send(
+    timeout: Duration,
+    address: &str,
+    method: &str,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<Vec<u8>, Error> {
+    let address = strip_scheme(address);
+    let exchange = async {
+        let stream = TokioIo::new(connect(address, b"http/1.1").await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+        tokio::spawn(connection);
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::HOST, address)
+            .header(header::CONTENT_TYPE, "application/json");
+        let (head, body) = sender
+            .send_request(request.body(body.map(Value::to_string).unwrap_or_default())?)
+            .await?
+            .into_parts();
+        Ok::<_, axum::BoxError>((head.status, to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await?))
+    };
+    let response = tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| Err("no answer".into()));
+    let (status, body) = response
+        .map_err(|error| Error::Unreachable { address: address.to_owned(), reason: root_cause(&*error) })?;
+    if status.is_success() {
+        return Ok(body.into());
+    }
+    let text = String::from_utf8_lossy(&body);
+    Err(Error::Rejected(decode(&body)["error"].as_str().unwrap_or(text.trim_end()).to_owned()))
 }

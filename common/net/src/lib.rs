@@ -7,6 +7,7 @@
 mod channel;
 pub mod client_certificate;
 pub mod descriptors;
+pub mod diagnostics;
 mod dial;
 pub mod http;
 pub mod logins;

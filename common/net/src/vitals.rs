@@ -72,6 +72,7 @@ impl Vitals {
             .route(Vitals::PATH, get(async || Json(Vitals::current())))
             .route(Vitals::LINKS_PATH, post(broken_links))
             .route(KeyRotation::PATH, post(rotation::rotate))
+            .merge(crate::diagnostics::router())
     }
 
     /// Builds the router for [`Vitals::CLOCK_PATH`] alone, which may be public.
@@ -83,21 +84,39 @@ impl Vitals {
     #[must_use]
     pub fn metrics() -> String {
         let name = "rutile_certificate_expiry_timestamp_seconds";
+        let help = "Unix time at which the certificate of the process expires. Absent without certificates";
         let mut text = tls::identity()
-            .map(|identity| format!("# TYPE {name} gauge\n{name} {}\n", identity.expires_s))
+            .map(|identity| {
+                format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {}\n", identity.expires_s)
+            })
             .unwrap_or_default();
         if let Some(offset_us) = clock::system_offset_us() {
             let name = "rutile_clock_offset_seconds";
-            let help = "How far the system clock is ahead of the cluster time";
+            let help = "How far the system clock is ahead of the cluster time, on a node or SQL server";
             text +=
                 &format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {}\n", offset_us as f64 / 1e6);
         }
         let usage = cpu::usage();
         for (name, kind, help, value) in [
             ("short_cores", "gauge", "Cores used by short statements and requests", usage.short_cores),
-            ("long_allowed_cores", "gauge", "Cores that long work may use beside them", usage.allowed_cores),
-            ("long_seconds_total", "counter", "CPU time of long work", usage.long_cpu.as_secs_f64()),
-            ("long_waiting", "gauge", "Long work that waits for a turn", usage.waiting as f64),
+            (
+                "long_allowed_cores",
+                "gauge",
+                "Cores that long statements and background work may use",
+                usage.allowed_cores,
+            ),
+            (
+                "long_seconds_total",
+                "counter",
+                "CPU time of long statements and background work",
+                usage.long_cpu.as_secs_f64(),
+            ),
+            (
+                "long_waiting",
+                "gauge",
+                "Long statements and background work that wait for the CPU",
+                usage.waiting as f64,
+            ),
         ] {
             let name = format!("rutile_cpu_{name}");
             text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");

@@ -1,4 +1,4 @@
-//! Command-line arguments of the operator tools: backup, restore, export, cert, encrypt and recover.
+//! Command-line arguments of the operator tools, except for `rutile ctl`.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use rutile_transfer::remote::ServerArgs;
 /// Options for connecting to a cluster.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
-    /// Placement driver endpoints.
+    /// Placement driver endpoints. Defaults to RUTILE_PD.
     #[arg(
         long,
         global = true,
@@ -31,6 +31,19 @@ pub struct DoctorArgs {
     /// First verify all files, as `rutile ctl verify` does.
     #[arg(long)]
     pub verify: bool,
+}
+
+/// Options of `rutile bug-report`.
+#[derive(Debug, Args)]
+pub struct BugReportArgs {
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+    /// Archive to create, which must not exist [default: rutile-report-TIME.tar.gz].
+    #[arg(long, short, value_name = "FILE")]
+    pub output: Option<PathBuf>,
+    /// Duration of the CPU profile of each process. 0 takes none.
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(..=60))]
+    pub cpu_seconds: u64,
 }
 
 /// Options common to backup and restore.

@@ -48,12 +48,14 @@ pub async fn run(args: &StartArgs) -> Result<()> {
     if args.common.print_config {
         return config::print(&resources, &config);
     }
+    crate::diagnostics::install(&resources, &config);
     config.kv.master_key = resources.install_master_key()?;
     config.pd.master_key = config.kv.master_key.clone();
     encrypt::check_data_dir(&config.data_dir, config.kv.master_key.as_ref())?;
     logging::init(&config.log_level)?;
     resources.protect_files(Some(&config.data_dir), Some(&config.sql));
     resources.apply(Some(&config.data_dir));
+    resources.start_tracing()?;
     let addresses = NodeAddresses::resolve(&config)?;
     security::init_server_tls(&args.common, &[&join_host_port(&addresses.host, config.pd_port)])?;
     security::check_advertised_host(&addresses.advertised_host)?;
