@@ -9,7 +9,7 @@ use rutile_health::checks::{self, TOPICS};
 use rutile_health::{Finding, Severity};
 
 use crate::cli::DoctorArgs;
-use crate::ctl::damage;
+use crate::ctl::{Format, damage};
 use crate::error::{Error, Result};
 
 /// Runs the checks. Warnings are printed but do not cause a failure.
@@ -30,7 +30,7 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
             return Err(Error::pd_unreachable(&args.pd, error.to_string()));
         }
     };
-    let verified = if options.verify { damage::verify(&client, None).await } else { Ok(()) };
+    let verified = if options.verify { damage::verify(&client, None, Format::Tabs).await } else { Ok(()) };
     // This process only makes calls, so it needs no address.
     let peers = Peers::new(client.clone(), String::new());
     let assessment = Assessment::settled(&client, &peers).await;

@@ -14,16 +14,6 @@ use crate::error::{Error, Result};
 /// Polling interval for decommissioning progress.
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-fn print_all(list: &Value, if_empty: &str) {
-    let lines = list.as_array().map(Vec::as_slice).unwrap_or_default();
-    for line in lines {
-        say!("{}", line.as_str().unwrap_or_default());
-    }
-    if lines.is_empty() {
-        say!("{if_empty}");
-    }
-}
-
 impl Pd {
     /// Calls the HTTP API. `path` is relative to `/pd/api/v1`.
     pub(super) async fn http(&self, method: &str, path: &str, body: Option<Value>) -> Result<Value> {
@@ -37,16 +27,24 @@ impl Pd {
     /// Calls the HTTP API and prints the response.
     pub(super) async fn call_and_print(&self, method: &str, path: &str, body: Option<Value>) -> Result<()> {
         let response = self.http(method, path, body).await?;
-        say!("{}", response.as_str().map_or_else(|| response.to_string(), str::to_owned));
+        self.format.print_message(&response.as_str().map_or_else(|| response.to_string(), str::to_owned));
+        Ok(())
+    }
+
+    /// Prints the list of strings that the HTTP API has at `path`. `name` is its key in the JSON output.
+    async fn print_list(&self, path: &str, name: &str, if_empty: &str) -> Result<()> {
+        let list = self.http("GET", path, None).await?;
+        let items = list.as_array().map(Vec::as_slice).unwrap_or_default();
+        let lines: Vec<&str> = items.iter().map(|item| item.as_str().unwrap_or_default()).collect();
+        let text = if lines.is_empty() { if_empty.to_owned() } else { lines.join("\n") };
+        self.format.print(&json!({ name: items }), &text);
         Ok(())
     }
 
     pub(super) async fn stores(&self) -> Result<()> {
-        let stores = self.http("GET", "/stores", None).await?;
-        say!("{}", show::STORE_HEADING);
-        for store in stores["stores"].as_array().into_iter().flatten() {
-            say!("{}", show::store(store));
-        }
+        let response = self.http("GET", "/stores", None).await?;
+        let stores: Vec<&Value> = response["stores"].as_array().into_iter().flatten().collect();
+        self.format.print(&json!({ "stores": stores }), &show::stores(&stores));
         Ok(())
     }
 
@@ -54,7 +52,7 @@ impl Pd {
         match command {
             StoreCommand::Show { id } => {
                 let store = self.http("GET", &format!("/store/{id}"), None).await?;
-                say!("{}\n{}", show::STORE_HEADING, show::store(&store));
+                self.format.print(&store, &show::stores(&[&store]));
                 Ok(())
             }
             StoreCommand::Decommission { id, wait } => {
@@ -76,30 +74,27 @@ impl Pd {
     pub(super) async fn show_progress(&self, id: StoreId) -> Result<bool> {
         let progress = self.http("GET", &format!("/store/{id}/progress"), None).await?;
         let state = progress["state_name"].as_str().unwrap_or_default();
-        say!(
+        let text = format!(
             "store {id} {state}: {} regions, {} leaders, {} being moved",
-            progress["region_count"],
-            progress["leader_count"],
-            progress["operator_count"]
+            progress["region_count"], progress["leader_count"], progress["operator_count"]
         );
+        self.format.print(&progress, &text);
         Ok(state == "Tombstone")
     }
 
     pub(super) async fn operators(&self, command: Option<&OperatorCommand>) -> Result<()> {
         match command {
             None | Some(OperatorCommand::Show { region: None }) => {
-                print_all(&self.http("GET", "/operators", None).await?, "no running operators");
-                Ok(())
+                self.print_list("/operators", "operators", "no running operators").await
             }
             Some(OperatorCommand::Show { region: Some(region) }) => {
                 let operator = self.http("GET", &format!("/operators/{region}"), None).await?;
                 let text = |name: &str| operator[name].as_str().unwrap_or_default().to_owned();
-                say!("{}\t{}", text("status"), text("operator"));
+                self.format.print(&operator, &format!("{}\t{}", text("status"), text("operator")));
                 Ok(())
             }
             Some(OperatorCommand::History) => {
-                print_all(&self.http("GET", "/operators/records", None).await?, "no finished operators");
-                Ok(())
+                self.print_list("/operators/records", "operators", "no finished operators").await
             }
             Some(OperatorCommand::Cancel { region }) => {
                 self.call_and_print("DELETE", &format!("/operators/{region}"), None).await
@@ -145,7 +140,7 @@ impl Pd {
                     let body = json!({ "name": "scatter-region", "region_id": region, "group": group });
                     self.http("POST", "/operators", Some(body)).await?;
                 }
-                say!("{} regions are being scattered.", regions.len());
+                self.format.print_message(&format!("{} regions are being scattered.", regions.len()));
                 return Ok(());
             }
         };
@@ -155,8 +150,7 @@ impl Pd {
     pub(super) async fn scheduler(&self, command: &SchedulerCommand) -> Result<()> {
         match command {
             SchedulerCommand::List => {
-                print_all(&self.http("GET", "/schedulers", None).await?, "all schedulers are off");
-                Ok(())
+                self.print_list("/schedulers", "schedulers", "all schedulers are off").await
             }
             SchedulerCommand::On { name } => {
                 self.call_and_print("POST", &format!("/schedulers/{name}"), None).await
@@ -173,7 +167,7 @@ impl Pd {
         }
         let config = self.http("GET", "/config", None).await?;
         let text = serde_json::to_string_pretty(&config).map_err(|e| Error::Ctl(e.to_string()))?;
-        say!("{text}");
+        self.format.print(&config, &text);
         Ok(())
     }
 }

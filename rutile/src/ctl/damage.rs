@@ -10,8 +10,9 @@ use rutile_net::http;
 use rutile_proto::ids::StoreId;
 use rutile_proto::release::Release;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
-use super::Pd;
+use super::{Format, Pd};
 use crate::error::{Error, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,20 +30,28 @@ async fn call<T: DeserializeOwned>(
     serde_json::from_value(response).map_err(|error| error.to_string())
 }
 
+/// Prints a step in the verification of a process. `is_ok` is false if it has found damage or has failed.
+fn report(format: Format, process: &str, is_ok: bool, message: &str) {
+    format.print(
+        &json!({ "process": process, "ok": is_ok, "message": message }),
+        &format!("{process}: {message}"),
+    );
+}
+
 /// Verifies the files of one store, or those of all stores and PD members. It takes one store at a time,
 /// because a store that finds damage restarts.
 ///
 /// # Errors
 ///
 /// Fails if PD has no leader, if a file was damaged, or if a process could not be verified.
-pub(crate) async fn verify(client: &Client, only: Option<StoreId>) -> Result<()> {
+pub(crate) async fn verify(client: &Client, only: Option<StoreId>, format: Format) -> Result<()> {
     let topology = Topology::read(client).await.map_err(|_| Error::NoPdLeader)?;
     if topology
         .stores
         .iter()
         .any(|store| Release::from_store_version(&store.store.version) == Release::FOREIGN)
     {
-        say!("The files of a TiKV cluster cannot be verified.");
+        format.print_message("The files of a TiKV cluster cannot be verified.");
         return Ok(());
     }
     let mut stores: Vec<&Store> = topology.stores.iter().collect();
@@ -52,10 +61,11 @@ pub(crate) async fn verify(client: &Client, only: Option<StoreId>) -> Result<()>
     match only {
         Some(id) if stores.is_empty() => return Err(Error::Ctl(format!("there is no store {id}"))),
         Some(_) => {}
-        None => is_intact &= rewrite_pd_files(&topology).await,
+        None => is_intact &= rewrite_pd_files(&topology, format).await,
     }
     for Store { store, .. } in stores {
-        is_intact &= verify_store(&format!("store {} at {}", store.id, store.address), &store.address).await;
+        let name = format!("store {} at {}", store.id, store.address);
+        is_intact &= verify_store(&name, &store.address, format).await;
     }
     if is_intact {
         Ok(())
@@ -65,7 +75,7 @@ pub(crate) async fn verify(client: &Client, only: Option<StoreId>) -> Result<()>
 }
 
 /// Makes each PD member write its files again from memory, and returns whether all have.
-async fn rewrite_pd_files(topology: &Topology) -> bool {
+async fn rewrite_pd_files(topology: &Topology, format: Format) -> bool {
     let mut addresses: BTreeSet<String> =
         topology.members.iter().map(|(_, address)| address.clone()).collect();
     // The members are only the voters, but every node has PD's files.
@@ -78,10 +88,11 @@ async fn rewrite_pd_files(topology: &Topology) -> bool {
     }
     let mut is_done = true;
     for address in addresses {
+        let name = format!("placement driver at {address}");
         match http::call(&address, "POST", "/pd/api/v1/rewrite-files", None).await {
-            Ok(_) => say!("placement driver at {address}: rewrote its files"),
+            Ok(_) => report(format, &name, true, "rewrote its files"),
             Err(error) => {
-                say!("placement driver at {address}: cannot rewrite its files: {error}");
+                report(format, &name, false, &format!("cannot rewrite its files: {error}"));
                 is_done = false;
             }
         }
@@ -90,12 +101,13 @@ async fn rewrite_pd_files(topology: &Topology) -> bool {
 }
 
 /// Repeats passes on a store until one finds no damage, and returns whether that was the first.
-async fn verify_store(name: &str, address: &str) -> bool {
+async fn verify_store(name: &str, address: &str, format: Format) -> bool {
+    let report_failure = |message: &str| report(format, name, false, message);
     for pass in 0..PASSES_MAX {
         let request: Verification = match call(address, "POST", Verification::PATH).await {
             Ok(request) => request,
             Err(reason) => {
-                say!("{name}: not verified: {reason}");
+                report_failure(&format!("not verified: {reason}"));
                 return false;
             }
         };
@@ -103,14 +115,16 @@ async fn verify_store(name: &str, address: &str) -> bool {
         let has_ended = |state: &Verification| has_restarted(state) || state.finished >= request.requested;
         let Some(state) = wait_for(address, has_ended).await else { break };
         match (&state.damage, &state.error) {
-            _ if has_restarted(&state) => say!("{name}: restarted during the verification; see its log"),
-            (Some(damage), _) => say!("{name}: {damage}; waiting while it restarts and salvages its files"),
+            _ if has_restarted(&state) => report_failure("restarted during the verification; see its log"),
+            (Some(damage), _) => {
+                report_failure(&format!("{damage}; waiting while it restarts and salvages its files"))
+            }
             (None, Some(error)) => {
-                say!("{name}: not verified: {error}");
+                report_failure(&format!("not verified: {error}"));
                 return false;
             }
             (None, None) => {
-                say!("{name}: verified {:.1} MiB", state.bytes as f64 / 1_048_576.0);
+                report(format, name, true, &format!("verified {:.1} MiB", state.bytes as f64 / 1_048_576.0));
                 return pass == 0;
             }
         }
@@ -118,7 +132,7 @@ async fn verify_store(name: &str, address: &str) -> bool {
             break;
         }
     }
-    say!("{name}: gave up; see its log");
+    report_failure("gave up; see its log");
     false
 }
 
@@ -145,7 +159,7 @@ impl Pd {
         let store_error = |reason: String| Error::Ctl(format!("store {id} at {address}: {reason}"));
         let lost: LostKeys = call(address, "GET", LostKeys::PATH).await.map_err(store_error)?;
         if lost.gaps.is_empty() {
-            say!("Store {id} has no lost keys.");
+            self.format.print_message(&format!("Store {id} has no lost keys."));
             return Ok(());
         }
         if !lost.is_final && !force {
@@ -155,7 +169,7 @@ impl Pd {
         }
         let forgotten = http::call(address, "POST", LostKeys::FORGET_PATH, None).await;
         forgotten.map_err(|error| store_error(error.to_string()))?;
-        say!("The keys that store {id} has lost now read as absent.");
+        self.format.print_message(&format!("The keys that store {id} has lost now read as absent."));
         Ok(())
     }
 }

@@ -3,11 +3,13 @@
 use rutile_client::Client;
 use rutile_cluster::peers::Peers;
 use rutile_engine::instance::gc_report::GcReport;
+use serde_json::json;
 
+use super::Format;
 use crate::error::{Error, Result};
 
 /// Prints the safe point, and then its holders from the oldest.
-pub(super) async fn show(endpoints: &[String]) -> Result<()> {
+pub(super) async fn show(endpoints: &[String], format: Format) -> Result<()> {
     let client = Client::connect(endpoints).await;
     let client = client.map_err(|error| Error::pd_unreachable(endpoints, error.to_string()))?;
     client.refresh_release().await.map_err(|error| Error::Ctl(error.to_string()))?;
@@ -22,19 +24,42 @@ pub(super) async fn show(endpoints: &[String]) -> Result<()> {
     if report.life_time_s > 0 {
         summary = format!("{summary}\tretention {} s", report.life_time_s);
     }
-    say!("{summary}\nKIND\tAGE_S\tEXPIRES_IN_S\tSUBJECT");
+    let mut lines = vec!["KIND\tAGE_S\tEXPIRES_IN_S\tSUBJECT".to_owned()];
+    let mut holds = Vec::new();
     for hold in &report.holds {
+        let kind = hold.kind.name();
+        let age_s = report.age_s(hold.ts);
         let expires = hold.expires_in_s.map_or_else(|| "-".to_owned(), |seconds| seconds.to_string());
-        say!("{}\t{}\t{expires}\t{}", hold.kind.name(), report.age_s(hold.ts), hold.subject);
+        lines.push(format!("{kind}\t{age_s}\t{expires}\t{}", hold.subject));
+        holds.push(json!({
+            "kind": kind,
+            "age_s": age_s,
+            "expires_in_s": hold.expires_in_s,
+            "subject": hold.subject,
+        }));
     }
     if let Some(error) = &report.error {
-        say!("The last round failed: {error}");
+        lines.push(format!("The last round failed: {error}"));
     }
     if !report.is_complete {
-        say!("The stores did not answer in time, so sessions and prepared XA transactions may be missing.");
+        let note =
+            "The stores did not answer in time, so sessions and prepared XA transactions may be missing.";
+        lines.push(note.to_owned());
     }
     if client.is_on_tikv() {
-        say!("TiKV's PD does not list its service safe points; see pd-ctl service-gc-safepoint.");
+        let note = "TiKV's PD does not list its service safe points; see pd-ctl service-gc-safepoint.";
+        lines.push(note.to_owned());
     }
+    let safe_point = Some(report.safe_point).filter(|ts| !ts.is_zero());
+    let object = json!({
+        "safe_point": safe_point.map(|ts| ts.to_string()),
+        "age_s": safe_point.map(|ts| report.age_s(ts)),
+        "retention_s": (report.life_time_s > 0).then_some(report.life_time_s),
+        "holds": holds,
+        "error": report.error,
+        "is_complete": report.is_complete && !client.is_on_tikv(),
+    });
+    format.print_text(&summary);
+    format.print(&object, &lines.join("\n"));
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 mod admin;
 pub(crate) mod damage;
+mod format;
 mod gc;
 pub(crate) mod keys;
 mod nodes;
@@ -19,12 +20,14 @@ use rutile_proto::kvrpcpb::{Context, MvccGetByKeyRequest};
 use rutile_proto::metapb::{Peer, Region};
 use rutile_proto::pdpb::pd_client::PdClient;
 use rutile_proto::pdpb::{
-    GetMembersRequest, GetRegionRequest, GetStoreRequest, RequestHeader, ResponseHeader, ScanRegionsRequest,
-    TsoRequest,
+    GetMembersRequest, GetRegionRequest, GetStoreRequest, Member, RequestHeader, ResponseHeader,
+    ScanRegionsRequest, TsoRequest,
 };
 use rutile_proto::tikvpb::tikv_client::TikvClient;
+use serde_json::{Value, json};
 use tonic::transport::Channel;
 
+pub(crate) use self::format::Format;
 use crate::cli::{CtlArgs, CtlCommand, NodeCommand, RegionBy};
 use crate::error::{Error, Result};
 
@@ -40,6 +43,7 @@ struct Pd {
     address: String,
     /// Whether the leader could not be reached, so that this member forwards requests to it.
     is_forwarding: bool,
+    format: Format,
 }
 
 /// Runs one command. It starts over if the PD leader changes, which PD also does by itself to follow the
@@ -67,7 +71,8 @@ pub async fn run(args: &CtlArgs) -> Result<()> {
 }
 
 async fn run_on_leader(args: &CtlArgs) -> Result<()> {
-    let mut pd = connect(&args.cluster.pd).await?;
+    let format = Format::for_stdout(args.json);
+    let mut pd = connect(&args.cluster.pd, format).await?;
     // A member goes on naming a failed leader until the election.
     let needs_leader = !matches!(args.command, CtlCommand::Members);
     if pd.is_forwarding && needs_leader && pd.http("GET", "/config", None).await.is_err() {
@@ -78,7 +83,7 @@ async fn run_on_leader(args: &CtlArgs) -> Result<()> {
         CtlCommand::Node { command: NodeCommand::Preferred } => pd.preferred_node().await,
         CtlCommand::Node { command: NodeCommand::Remove { node, wait } } => pd.remove_node(node, *wait).await,
         CtlCommand::Node { command: NodeCommand::CanStop { node, wait } } => {
-            nodes::can_stop(&args.cluster.pd, node, *wait).await
+            nodes::can_stop(&args.cluster.pd, node, *wait, format).await
         }
         CtlCommand::Members => pd.members().await,
         CtlCommand::Stores => pd.stores().await,
@@ -93,14 +98,14 @@ async fn run_on_leader(args: &CtlArgs) -> Result<()> {
         CtlCommand::Operators { command } => pd.operators(command.as_ref()).await,
         CtlCommand::Scheduler { command } => pd.scheduler(command).await,
         CtlCommand::Mvcc { key } => pd.mvcc(&keys::parse(key)?).await,
-        CtlCommand::Gc => gc::show(&args.cluster.pd).await,
+        CtlCommand::Gc => gc::show(&args.cluster.pd, format).await,
         CtlCommand::Verify { store } => {
             // A member has just answered, so only its leader can be missing.
             let client =
                 rutile_client::Client::connect(&args.cluster.pd).await.map_err(|_| Error::NoPdLeader)?;
-            damage::verify(&client, *store).await
+            damage::verify(&client, *store, format).await
         }
-        CtlCommand::Upgrade { command } => upgrade::run(&args.cluster.pd, command).await,
+        CtlCommand::Upgrade { command } => upgrade::run(&args.cluster.pd, command, format).await,
         CtlCommand::Tso => pd.tso().await,
         CtlCommand::Config { command } => pd.config(command.as_ref()).await,
     }
@@ -124,11 +129,11 @@ async fn table_id(endpoints: &[String], table: &str) -> Result<i64> {
     matching.map(|table| table.id.0).ok_or_else(|| Error::Ctl(format!("there is no table {database}.{name}")))
 }
 
-async fn connect(endpoints: &[String]) -> Result<Pd> {
+async fn connect(endpoints: &[String], format: Format) -> Result<Pd> {
     let mut reason = "no address given".to_string();
     for endpoint in endpoints {
         let address = strip_scheme(endpoint).to_owned();
-        match dial(&address).await {
+        match dial(&address, format).await {
             Ok(pd) => return Ok(pd),
             Err(text) => reason = text,
         }
@@ -138,18 +143,18 @@ async fn connect(endpoints: &[String]) -> Result<Pd> {
 
 /// Connects to the PD leader through any member. Falls back to that member, so that members can be listed
 /// without a leader.
-async fn dial(address: &str) -> std::result::Result<Pd, String> {
-    let (pd, leader) = dial_member(address).await?;
+async fn dial(address: &str, format: Format) -> std::result::Result<Pd, String> {
+    let (pd, leader) = dial_member(address, format).await?;
     match leader {
         Some(leader) if leader != address => {
-            Ok(dial_member(&leader).await.map_or(Pd { is_forwarding: true, ..pd }, |(pd, _)| pd))
+            Ok(dial_member(&leader, format).await.map_or(Pd { is_forwarding: true, ..pd }, |(pd, _)| pd))
         }
         _ => Ok(pd),
     }
 }
 
 /// Connects to a member, and returns the leader address that it reports.
-async fn dial_member(address: &str) -> std::result::Result<(Pd, Option<String>), String> {
+async fn dial_member(address: &str, format: Format) -> std::result::Result<(Pd, Option<String>), String> {
     let endpoint = rutile_net::endpoint(address).map_err(|e| e.to_string())?;
     let timeout = Duration::from_secs(3);
     let channel = endpoint.connect_timeout(timeout).dial().await.map_err(|e| root_cause(&e))?;
@@ -161,7 +166,7 @@ async fn dial_member(address: &str) -> std::result::Result<(Pd, Option<String>),
     let header = Some(RequestHeader { cluster_id, ..Default::default() });
     let leader = members.leader.and_then(|leader| leader.client_urls.into_iter().next());
     let leader = leader.map(|url| strip_scheme(&url).to_owned());
-    Ok((Pd { stub, header, address: address.into(), is_forwarding: false }, leader))
+    Ok((Pd { stub, header, address: address.into(), is_forwarding: false, format }, leader))
 }
 
 /// Returns the error for a request that PD has rejected.
@@ -185,11 +190,17 @@ impl Pd {
         let members =
             self.stub.get_members(GetMembersRequest::default()).await.map_err(status_error)?.into_inner();
         let leader = members.leader.map_or(0, |leader| leader.member_id);
-        say!("cluster {}", members.header.unwrap_or_default().cluster_id);
-        for member in members.members {
-            let role = if member.member_id == leader { "leader" } else { "member" };
-            say!("{}\t{}\t{}\t{}", member.name, member.member_id, role, member.client_urls.join(","));
+        let cluster_id = members.header.unwrap_or_default().cluster_id;
+        let mut objects = Vec::new();
+        let mut lines = vec![format!("cluster {cluster_id}")];
+        for Member { name, member_id, client_urls, .. } in members.members {
+            let role = if member_id == leader { "leader" } else { "member" };
+            lines.push(format!("{name}\t{member_id}\t{role}\t{}", client_urls.join(",")));
+            let id = member_id.to_string();
+            objects.push(json!({ "name": name, "id": id, "role": role, "client_urls": client_urls }));
         }
+        let object = json!({ "cluster_id": cluster_id.to_string(), "members": objects });
+        self.format.print(&object, &lines.join("\n"));
         Ok(())
     }
 
@@ -205,26 +216,24 @@ impl Pd {
         let region_list = self.http("GET", "/regions", None).await?;
         let details = region_list["regions"].as_array().into_iter().flatten();
         let details: HashMap<_, _> = details.map(|region| (region["id"].as_u64(), region)).collect();
-        say!("{}", show::REGION_HEADING);
         // The scan is in key order, but the list of TiKV's PD is not.
-        for region in response.regions.iter().filter_map(|region| region.region.as_ref()) {
-            if let Some(region) = details.get(&Some(region.id)) {
-                say!("{}", show::region(region));
-            }
-        }
+        let scanned = response.regions.iter().filter_map(|region| region.region.as_ref());
+        let regions: Vec<&Value> =
+            scanned.filter_map(|region| details.get(&Some(region.id)).copied()).collect();
+        self.format.print(&json!({ "regions": regions }), &show::regions(&regions));
         Ok(())
     }
 
     async fn region_by_id(&mut self, id: RegionId) -> Result<()> {
         let region = self.http("GET", &format!("/region/id/{id}"), None).await?;
-        say!("{}\n{}", show::REGION_HEADING, show::region(&region));
+        self.format.print(&region, &show::regions(&[&region]));
         Ok(())
     }
 
     async fn region_by_key(&mut self, key: &[u8]) -> Result<()> {
         let hex: String = codec::encoded_bytes(key).iter().map(|byte| format!("{byte:02X}")).collect();
         let region = self.http("GET", &format!("/region/key/{hex}"), None).await?;
-        say!("{}\n{}", show::REGION_HEADING, show::region(&region));
+        self.format.print(&region, &show::regions(&[&region]));
         Ok(())
     }
 
@@ -240,7 +249,10 @@ impl Pd {
 
     async fn tso(&mut self) -> Result<()> {
         let ts = self.timestamp().await?;
-        say!("{ts}\tphysical {} ms\tlogical {}", ts.physical_ms(), ts.logical());
+        self.format.print(
+            &json!({ "timestamp": ts.to_string(), "physical_ms": ts.physical_ms(), "logical": ts.logical() }),
+            &format!("{ts}\tphysical {} ms\tlogical {}", ts.physical_ms(), ts.logical()),
+        );
         Ok(())
     }
 }
@@ -287,8 +299,10 @@ impl Pd {
         if !response.error.is_empty() {
             return Err(store_error(&response.error));
         }
-        say!("region {} on store {}", region.id, leader.store_id);
-        show::versions(&response.info.unwrap_or_default());
+        let (mut object, versions) = show::versions(&response.info.unwrap_or_default());
+        object["region_id"] = region.id.into();
+        object["store_id"] = leader.store_id.into();
+        self.format.print(&object, &format!("region {} on store {}\n{versions}", region.id, leader.store_id));
         Ok(())
     }
 }

@@ -7,14 +7,15 @@ use rutile_cluster::peers::Peers;
 use rutile_console::assessment::Assessment;
 use rutile_pd::schedule::preferred_node::Gathering;
 use rutile_proto::ids::StoreId;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::admin::PROGRESS_INTERVAL;
-use super::{Pd, UNAVAILABLE_TIMEOUT, connect};
+use super::{Format, Pd, UNAVAILABLE_TIMEOUT, connect, show};
 use crate::error::{Error, Result};
 
 /// A node, as PD's HTTP API lists it.
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Node {
     id: u64,
     address: String,
@@ -48,16 +49,18 @@ impl Pd {
 
     pub(super) async fn nodes(&self) -> Result<()> {
         let nodes = self.list_nodes().await?;
-        say!("id\taddress\tsql\tstore\tpd role\tstate\tversion");
-        for Node { id, address, sql_address, store_id, pd_role, state_name, version } in nodes {
-            say!("{id}\t{address}\t{sql_address}\t{store_id}\t{pd_role}\t{state_name}\t{version}");
-        }
+        let rows = nodes.iter().map(|node| {
+            let Node { id, address, sql_address, store_id, pd_role, state_name, version } = node;
+            format!("{id}\t{address}\t{sql_address}\t{store_id}\t{pd_role}\t{state_name}\t{version}")
+        });
+        let table = show::table("id\taddress\tsql\tstore\tpd role\tstate\tversion", rows);
+        self.format.print(&json!({ "nodes": nodes }), &table);
         Ok(())
     }
 
     pub(super) async fn preferred_node(&self) -> Result<()> {
-        let mut response = self.http("GET", "/nodes", None).await?;
-        let preferred: Option<PreferredNode> = serde_json::from_value(response["preferred"].take())
+        let response = self.http("GET", "/nodes", None).await?;
+        let preferred: Option<PreferredNode> = serde_json::from_value(response["preferred"].clone())
             .map_err(|error| Error::Ctl(error.to_string()))?;
         let PreferredNode { id, sql_address, gathering } =
             preferred.ok_or_else(|| Error::Ctl("no node is ready to be preferred".to_owned()))?;
@@ -68,7 +71,8 @@ impl Pd {
                 "The leaders are gathered on it, for a load balancer or the preferred zone"
             }
         };
-        say!("Node {id} at {sql_address} is preferred. {leaders}.");
+        self.format
+            .print(&response["preferred"], &format!("Node {id} at {sql_address} is preferred. {leaders}."));
         Ok(())
     }
 
@@ -90,9 +94,9 @@ impl Pd {
             nodes.iter().filter(|other| other.id != node.id).map(|other| other.address.clone()).collect();
         let mut answered_at = Instant::now();
         loop {
-            match has_left(&others, node).await {
+            match has_left(&others, node, self.format).await {
                 Ok(true) => {
-                    say!("Node {} has left the cluster.", node.id);
+                    self.format.print_message(&format!("Node {} has left the cluster.", node.id));
                     return Ok(());
                 }
                 Ok(false) => answered_at = Instant::now(),
@@ -106,7 +110,7 @@ impl Pd {
 
 /// Checks whether a node can be stopped, and prints the reasons if not. With `wait`, repeats that until it
 /// can.
-pub(super) async fn can_stop(endpoints: &[String], name: &str, wait: bool) -> Result<()> {
+pub(super) async fn can_stop(endpoints: &[String], name: &str, wait: bool, format: Format) -> Result<()> {
     // A member has just answered, so only its leader can be missing.
     let client = Client::connect(endpoints).await.map_err(|_| Error::NoPdLeader)?;
     // This process only makes calls, so it needs no address.
@@ -126,12 +130,13 @@ pub(super) async fn can_stop(endpoints: &[String], name: &str, wait: bool) -> Re
             }
             Err(reason) => (name.to_owned(), vec![reason]),
         };
+        let object = json!({ "subject": subject, "can_stop": obstacles.is_empty(), "obstacles": obstacles });
         if obstacles.is_empty() {
-            say!("It is safe to stop {subject} now.");
+            format.print(&object, &format!("It is safe to stop {subject} now."));
             return Ok(());
         }
         if obstacles != printed {
-            say!("{}", obstacles.join("\n"));
+            format.print(&object, &obstacles.join("\n"));
             printed = obstacles;
         }
         if !wait {
@@ -142,8 +147,8 @@ pub(super) async fn can_stop(endpoints: &[String], name: &str, wait: bool) -> Re
 }
 
 /// Asks the remaining nodes whether a node has left, and prints the progress of its store.
-async fn has_left(endpoints: &[String], node: &Node) -> Result<bool> {
-    let pd = connect(endpoints).await?;
+async fn has_left(endpoints: &[String], node: &Node, format: Format) -> Result<bool> {
+    let pd = connect(endpoints, format).await?;
     if let Some(store) = node.store_id.if_set() {
         pd.show_progress(store).await?;
     }

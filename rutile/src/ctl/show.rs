@@ -1,15 +1,15 @@
 //! Tabular output of `rutile ctl`, with one line per item.
 
 use rutile_proto::kvrpcpb::MvccInfo;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::keys::{self, show_bound};
 
 /// Header for the lines from [`region`]. Size is in MiB and flow in bytes per second.
-pub const REGION_HEADING: &str = "ID\tSTART\tEND\tEPOCH\tLEADER\tPEERS\tSIZE\tKEYS\tWRITTEN/S\tREAD/S";
+const REGION_HEADING: &str = "ID\tSTART\tEND\tEPOCH\tLEADER\tPEERS\tSIZE\tKEYS\tWRITTEN/S\tREAD/S";
 
 /// Header for the lines from [`store`]. Flow is in bytes per second and includes follower reads.
-pub const STORE_HEADING: &str =
+const STORE_HEADING: &str =
     "ID\tADDRESS\tSTATE\tLEADERS\tREGIONS\tUSED\tAVAILABLE\tCAPACITY\tVERSION\tLABELS\tWRITTEN/S\tREAD/S";
 
 /// Formats a field, or `-` if it is missing, as the flow is with TiKV's PD.
@@ -21,8 +21,23 @@ fn text(value: &Value) -> String {
     }
 }
 
+/// Formats a table of stores from their HTTP API representations.
+pub fn stores(stores: &[&Value]) -> String {
+    table(STORE_HEADING, stores.iter().copied().map(store))
+}
+
+/// Formats a table of regions from their HTTP API representations.
+pub fn regions(regions: &[&Value]) -> String {
+    table(REGION_HEADING, regions.iter().copied().map(region))
+}
+
+/// Joins a heading and rows to lines.
+pub fn table(heading: &str, rows: impl Iterator<Item = String>) -> String {
+    rows.fold(heading.to_owned(), |table, row| table + "\n" + &row)
+}
+
 /// Formats a store from its HTTP API representation.
-pub fn store(value: &Value) -> String {
+fn store(value: &Value) -> String {
     let store = &value["store"];
     let status = &value["status"];
     let labels: Vec<String> = store["labels"]
@@ -49,7 +64,7 @@ pub fn store(value: &Value) -> String {
 }
 
 /// Formats a region from its HTTP API representation.
-pub fn region(value: &Value) -> String {
+fn region(value: &Value) -> String {
     let bound = |name: &str, unbounded: &str| {
         let bytes = keys::parse(&format!("0x{}", value[name].as_str().unwrap_or_default()));
         bytes.map_or_else(|_| "?".into(), |bytes| show_bound(&bytes, unbounded))
@@ -81,23 +96,31 @@ pub fn region(value: &Value) -> String {
     )
 }
 
-/// Prints a key's lock and versions, newest first.
-pub fn versions(info: &MvccInfo) {
+/// Formats a key's lock and versions, newest first, as JSON and as text.
+pub fn versions(info: &MvccInfo) -> (Value, String) {
+    let mut lines = Vec::new();
+    let mut lock_object = Value::Null;
     if let Some(lock) = &info.lock {
         let kind = lock.r#type().as_str_name();
-        say!("lock\t{kind}\tstart_ts {}\tprimary {}", lock.start_ts, keys::show(&lock.primary));
+        let start = lock.start_ts.to_string();
+        lines.push(format!("lock\t{kind}\tstart_ts {start}\tprimary {}", keys::show(&lock.primary)));
+        lock_object = json!({ "type": kind, "start_ts": start, "primary": hex::encode_upper(&lock.primary) });
     }
+    let mut writes = Vec::new();
     for write in &info.writes {
         let kind = write.r#type().as_str_name();
         let long = info.values.iter().find(|value| value.start_ts == write.start_ts);
         let value = long.map_or(&write.short_value, |value| &value.value);
-        let commit = write.commit_ts;
-        let start = write.start_ts;
-        say!("write\t{kind}\tcommit_ts {commit}\tstart_ts {start}\t{}", keys::show(value));
+        let commit = write.commit_ts.to_string();
+        let start = write.start_ts.to_string();
+        lines.push(format!("write\t{kind}\tcommit_ts {commit}\tstart_ts {start}\t{}", keys::show(value)));
+        let value = hex::encode_upper(value);
+        writes.push(json!({ "type": kind, "commit_ts": commit, "start_ts": start, "value": value }));
     }
-    if info.lock.is_none() && info.writes.is_empty() {
-        say!("no lock and no version");
+    if lines.is_empty() {
+        lines.push("no lock and no version".to_owned());
     }
+    (json!({ "lock": lock_object, "writes": writes }), lines.join("\n"))
 }
 
 #[cfg(test)]
