@@ -1,8 +1,9 @@
 //! Command-line arguments.
 
 mod operate;
+mod profile;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
@@ -14,6 +15,7 @@ use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::release::Release;
 
 pub use self::operate::*;
+use crate::error::{Error, Result};
 
 fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| Release::current().to_string());
@@ -33,11 +35,44 @@ pub struct Cli {
 }
 
 impl Cli {
+    /// Returns the definitions of all commands. Unlike [`CommandFactory::command`], they include `--profile`.
+    #[must_use]
+    pub fn definitions() -> clap::Command {
+        profile::add_flag(Cli::command())
+    }
+
+    /// Parses the arguments of this process, and takes the connection options that they lack from the
+    /// environment and the selected profile. Exits if they are invalid.
+    #[must_use]
+    pub fn from_process() -> Cli {
+        profile::parse(std::env::args_os().collect(), &|name| std::env::var_os(name))
+            .unwrap_or_else(|error| error.exit())
+    }
+
     /// Prints the completion script for a shell.
     pub fn print_completions(shell: clap_complete::Shell) {
         let mut script = Vec::new();
-        clap_complete::generate(shell, &mut Cli::command(), "rutile", &mut script);
+        clap_complete::generate(shell, &mut Cli::definitions(), "rutile", &mut script);
         say!("{}", String::from_utf8_lossy(&script));
+    }
+
+    /// Writes `rutile.1` and a manual page for each subcommand to a directory, which is created if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `System` if a file cannot be written.
+    pub fn write_manual_pages(dir: &Path) -> Result<()> {
+        fn write(command: &clap::Command, dir: &Path) -> std::io::Result<()> {
+            // An empty date would be omitted, and the following fields would take its place.
+            let page = clap_mangen::Man::new(command.clone()).date(" ");
+            page.source(format!("Rutile {}", version())).manual("Rutile Manual").generate_to(dir)?;
+            let mut visible = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+            visible.try_for_each(|subcommand| write(subcommand, dir))
+        }
+        let mut root = Cli::definitions().disable_help_subcommand(true);
+        root.build();
+        let written = std::fs::create_dir_all(dir).and_then(|()| write(&root, dir));
+        written.map_err(|error| Error::System(format!("cannot write to {}: {error}", dir.display())))
     }
 }
 
@@ -76,12 +111,19 @@ pub enum Command {
     Encrypt(EncryptArgs),
     /// Check a cluster's clocks, disks, limits, versions and certificates, and suggest fixes.
     Doctor(DoctorArgs),
+    /// Collect the logs, settings, health, metrics and profiles of all nodes, without secrets or row data.
+    BugReport(BugReportArgs),
     /// Recover the survivors after most machines are permanently lost. Data that only they held is lost.
     Recover(RecoverArgs),
     /// Print a shell completion script.
     Completions {
         /// The shell.
         shell: clap_complete::Shell,
+    },
+    /// Write a manual page for each command.
+    Manpages {
+        /// Output directory.
+        dir: PathBuf,
     },
 }
 
@@ -109,6 +151,16 @@ pub struct CommonArgs {
     /// Master key for encryption at rest: a file, or command: followed by a shell command that prints it.
     #[arg(long, value_name = "FILE|command:COMMAND")]
     pub encryption_key: Option<String>,
+    /// URL of an OpenTelemetry collector's OTLP/HTTP receiver, such as `http://127.0.0.1:4318`. Without it,
+    /// tracing is off.
+    #[arg(long, value_name = "URL")]
+    pub trace_endpoint: Option<String>,
+    /// Share of the statements without a traceparent comment that are traced, from 0 to 1 [default: 0.001].
+    #[arg(long, value_name = "RATIO")]
+    pub trace_sample_ratio: Option<f64>,
+    /// Maximum number of statements per second that this SQL server traces [default: 100].
+    #[arg(long, value_name = "N")]
+    pub trace_rate_limit: Option<u32>,
     /// Directory with this machine's certificates, from `rutile cert node`. Defaults to RUTILE_CERTS.
     #[arg(long, value_name = "DIR")]
     pub certs: Option<PathBuf>,
@@ -338,6 +390,9 @@ pub struct CtlArgs {
     /// Cluster to connect to.
     #[command(flatten)]
     pub cluster: ClusterArgs,
+    /// Print JSON, one object on each line.
+    #[arg(long, global = true)]
+    pub json: bool,
     /// Command to run.
     #[command(subcommand)]
     pub command: CtlCommand,
@@ -348,7 +403,7 @@ pub struct CtlArgs {
 pub enum CtlCommand {
     /// List the nodes that were started with `rutile start`.
     Nodes,
-    /// Remove a node.
+    /// Check whether a node can be stopped, show the preferred node, or remove a node.
     Node {
         /// Node command.
         #[command(subcommand)]

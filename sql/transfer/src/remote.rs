@@ -16,10 +16,10 @@ const TRANSIENT_ERRORS: [u16; 14] =
 /// Options for connecting to a SQL server.
 #[derive(Debug, Clone, Args)]
 pub struct ServerArgs {
-    /// MySQL protocol address of the server.
+    /// MySQL protocol address of the server. Defaults to RUTILE_SERVER.
     #[arg(long, default_value = "127.0.0.1:4000", value_name = "HOST:PORT")]
     pub server: String,
-    /// User name.
+    /// User name. Defaults to RUTILE_USER.
     #[arg(long, default_value = "root")]
     pub user: String,
     /// File with the password. Defaults to RUTILE_PASSWORD.

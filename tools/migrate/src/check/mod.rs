@@ -53,10 +53,11 @@ pub struct CheckArgs {
     /// Leave out the source's accounts.
     #[arg(long)]
     pub no_accounts: bool,
-    /// Compare settings and names with this cluster, instead of a new one. It is only read.
+    /// Compare settings and names with this cluster, instead of a new one. It is only read. Defaults to
+    /// RUTILE_SERVER.
     #[arg(long, value_name = "HOST:PORT")]
     pub server: Option<String>,
-    /// User name for --server.
+    /// User name for --server. Defaults to RUTILE_USER.
     #[arg(long, default_value = "root")]
     pub user: String,
     /// File with the password for --server. Defaults to RUTILE_PASSWORD.
