@@ -1,12 +1,10 @@
-//! Generates `docs/reference/configuration.md` from the command-line definitions and the configuration structs.
+//! Generates `docs/reference/configuration.md` from the configuration structs.
 //!
 //! The test fails if the page is out of date. `UPDATE_GOLDENFILES=1` rewrites it.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use clap::CommandFactory;
-use rutile::cli::Cli;
 use rutile::config::{NodeConfig, PlaygroundConfig};
 use toml::Value;
 
@@ -15,14 +13,15 @@ const INTRODUCTION: &str = "\
 
 <!-- Generated. To update: UPDATE_GOLDENFILES=1 scripts/test.sh -p rutile config_reference -->
 
-Each server reads the TOML file given with `--config`. Command-line flags override the file, and unknown keys
+Each server reads the TOML file given with `--config`. [Command-line flags](commands.md) override the file, and unknown keys
 are errors. `--print-config` prints the effective configuration. The file of a playground or a node can contain
 the settings of its servers in the tables `[pd]`, `[kv]` and `[sql]`. Durations are written like `\"500ms\"` or `\"10m\"`, and
-sizes like `\"64MiB\"`. The [earlier names](../rutile/src/config/old_keys.rs) of keys are accepted too.
+sizes like `\"64MiB\"`. The [earlier names](../../rutile/src/config/old_keys.rs) of keys are accepted too.
 Keys that have been removed are ignored with a warning.
 
-Every file can also have the top-level keys `memory-limit`, `spill-limit`, `spill-dir` and `encryption-key`, which equal the
-flags of those names. See [Memory limits](../guides/tuning.md#memory-limits) and [Encryption at rest](../operating/encryption.md).
+Every file can also have the top-level keys `memory-limit`, `spill-limit`, `spill-dir`, `encryption-key`, `trace-endpoint`,
+`trace-sample-ratio` and `trace-rate-limit`, which equal the flags of those names. See
+[Memory limits](../guides/tuning.md#memory-limits), [Encryption at rest](../operating/encryption.md) and [Traces](../operating/traces.md).
 ";
 
 fn repository() -> PathBuf {
@@ -95,17 +94,7 @@ fn section(command: &str, files: &[&str], struct_name: &str, defaults: &Value) -
     let read = |file: &&str| std::fs::read_to_string(repository().join(file));
     let source = files.iter().map(read).collect::<Result<String, _>>()?;
     let keys = key_rows(&source, struct_name, defaults, "")?;
-    let cli = Cli::command();
-    let mut flags = String::new();
-    for arg in cli.find_subcommand(command).context("no such command")?.get_arguments() {
-        if let (Some(long), Some(help), false) = (arg.get_long(), arg.get_help(), arg.is_hide_set()) {
-            flags += &format!("| `--{long}` | {} |\n", help.to_string().replace('|', "\\|"));
-        }
-    }
-    Ok(format!(
-        "\n## `rutile {command}`\n\n| Flag | Description |\n|---|---|\n{flags}\n\
-         | Key | Default | Description |\n|---|---|---|\n{keys}"
-    ))
+    Ok(format!("\n## `rutile {command}`\n\n| Key | Default | Description |\n|---|---|---|\n{keys}"))
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests of an in-process cluster through the KV client, over both the local and the gRPC transport.
 
+mod command_reference;
 mod config_reference;
 mod faults;
 mod gc;
@@ -9,6 +10,7 @@ mod locking;
 mod orphan_locks;
 mod outcomes;
 mod reads;
+mod reference;
 mod support;
 mod timestamps;
 mod transactions;
