@@ -15,6 +15,7 @@ pub mod hash;
 pub mod memory;
 pub mod redact;
 pub mod signals;
+mod span_context;
 pub mod spill;
 pub mod stage;
 pub mod stderr;

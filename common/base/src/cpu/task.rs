@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::group::{Group, background_group, default_group};
 use super::round_trip::RoundTripClock;
 use super::{Turn, charge, enqueue, record_short, record_short_statement};
-use crate::trace::StatementTrace;
+use crate::span_context::StatementTrace;
 
 /// CPU time from which a statement is long.
 pub(super) const LONG_CPU: Duration = Duration::from_millis(50);

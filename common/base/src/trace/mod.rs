@@ -14,7 +14,6 @@
 //!
 //! Spans leave the cluster, and must contain no values, keys or error messages.
 
-mod context;
 mod sampler;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,8 +22,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 
-pub use self::context::{SpanContext, TraceParent};
 pub use self::sampler::Sampler;
+use crate::span_context::StatementTrace;
+pub use crate::span_context::{SpanContext, TraceParent};
 use crate::{clock, cpu};
 
 /// Number of finished spans that can wait for the exporter.
@@ -132,7 +132,12 @@ impl Span {
     #[cold]
     fn start_in_statement(kind: SpanKind, name: &'static str) -> Span {
         let mut parent = None;
-        cpu::with_current(|task| parent = task.trace.lock().as_mut().and_then(StatementTrace::add_span));
+        cpu::with_current(|task| {
+            if let Some(trace) = task.trace.lock().as_mut() {
+                trace.spans += 1;
+                parent = (trace.spans <= STATEMENT_SPANS_MAX).then_some(trace.statement);
+            }
+        });
         parent.map_or_else(Span::default, |parent| Span::child_of(parent, kind, name))
     }
 
@@ -206,21 +211,6 @@ fn finish(mut record: Box<SpanRecord>) {
         && tracer.queue.try_send(record).is_err()
     {
         tracer.dropped.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-/// What a task knows of the trace of its running statement.
-pub(crate) struct StatementTrace {
-    statement: SpanContext,
-    /// The number of children that the statement has asked for, including those beyond the limit.
-    spans: u64,
-}
-
-impl StatementTrace {
-    /// Counts a child. Returns its parent, unless the statement has too many.
-    fn add_span(&mut self) -> Option<SpanContext> {
-        self.spans += 1;
-        (self.spans <= STATEMENT_SPANS_MAX).then_some(self.statement)
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::context::TraceParent;
+use super::TraceParent;
 
 /// Follows the application's decision if there is one, and otherwise chooses at random. Either way, the rate
 /// is limited, so that no client can make the server trace everything.

@@ -16,7 +16,7 @@ pub struct SpanContext {
 
 impl SpanContext {
     /// Returns the context of a new span in a trace.
-    pub(super) fn in_trace(trace_id: u128) -> SpanContext {
+    pub(crate) fn in_trace(trace_id: u128) -> SpanContext {
         SpanContext { trace_id, span_id: rand::random::<u64>().max(1) }
     }
 
@@ -40,6 +40,13 @@ impl SpanContext {
         let span_id = u64::from_be_bytes(*bytes.last_chunk()?);
         SpanContext::new(trace_id, span_id)
     }
+}
+
+/// What a task knows of the trace of its running statement.
+pub(crate) struct StatementTrace {
+    pub(crate) statement: SpanContext,
+    /// The number of children that the statement has asked for, including those beyond the limit.
+    pub(crate) spans: u64,
 }
 
 /// The application's span in which it has sent a statement.
