@@ -9,7 +9,7 @@
 //! - Servers are not affected, although some have a flag `--pd`.
 //! - There is no default profile.
 //! - A selected profile never falls back to the address of the local machine.
-//! - `--profile` is refused if a variable would replace the profile's address.
+//! - A selected profile is refused if a variable would replace the profile's address.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -132,7 +132,7 @@ fn defaults(command: &Command, given: &ArgMatches, environment: Environment) -> 
     };
     let address = match (variable(address_variable), &name) {
         _ if given.value_source(address_id) == Some(ValueSource::CommandLine) => None,
-        (Some(address), Some(name)) if flag.is_some() && address != *in_profile => {
+        (Some(address), Some(name)) if address != *in_profile => {
             return Err(format!(
                 "{address_variable} would replace the address of the profile \"{name}\"; unset it, or pass \
                  --{address_id}"
@@ -236,8 +236,11 @@ mod tests {
 
     #[test]
     fn flags_override_variables_which_override_the_profile() {
-        let variables = "RUTILE_PROFILE=prod RUTILE_PD=e:1,e:2 RUTILE_SERVER=e:4 RUTILE_USER=e RUTILE_CERTS=e \
-                         RUTILE_PASSWORD=";
+        let variables = "RUTILE_PD=e:1,e:2 RUTILE_SERVER=e:4 RUTILE_USER=e RUTILE_CERTS=e RUTILE_PASSWORD=";
+        check(
+            "RUTILE_PROFILE=prod RUTILE_USER=e RUTILE_CERTS=e RUTILE_PASSWORD= rutile restore u",
+            r#"server: "p:4", user: "e", password_file: None, certs: Some("e")"#,
+        );
         check(&format!("{variables} rutile ctl stores"), r#"pd: ["e:1", "e:2"], certs: Some("e")"#);
         for command in ["ctl --pd f:1 --certs f stores", "ctl stores --pd f:1 --certs f"] {
             check(&format!("{variables} rutile {command}"), r#"pd: ["f:1"], certs: Some("f")"#);
@@ -263,6 +266,7 @@ mod tests {
         assert!(parsed_with("[default]\nserver = 'd:4'", "rutile restore u").contains("127.0.0.1:4000"));
         check("rutile restore u --profile bare", "the profile \"bare\" has no server");
         check("RUTILE_SERVER=e:4 rutile restore u --profile prod", "RUTILE_SERVER would replace");
+        check("RUTILE_SERVER=e:4 RUTILE_PROFILE=prod rutile restore u", "RUTILE_SERVER would replace");
         check("RUTILE_SERVER=p:4 rutile restore u --profile prod", r#"server: "p:4""#);
         check("rutile doctor --profile typo", "no profile \"typo\"; its profiles are [bare, prod]");
         check("RUTILE_PROFILE=typo rutile backup verify u", "Verify");
