@@ -22,13 +22,14 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Opens or creates the checkpoint for an import of `sources`.
+    /// Opens or creates the checkpoint for an import of `sources` into the cluster whose `server_uuid` is
+    /// `target`.
     ///
     /// # Errors
     ///
-    /// Fails if the file is unusable or belongs to an import of other sources.
-    pub fn open(path: PathBuf, sources: &[PathBuf], case: NameCase) -> Result<Checkpoint> {
-        let title = title(sources)?;
+    /// Fails if the file is unusable or belongs to an import with other sources or another target.
+    pub fn open(path: PathBuf, sources: &[PathBuf], target: &str, case: NameCase) -> Result<Checkpoint> {
+        let title = title(sources, target)?;
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
@@ -37,7 +38,8 @@ impl Checkpoint {
         let mut lines = text.lines();
         if lines.next().is_some_and(|first| first != title) {
             return Err(Error::Import(format!(
-                "{} belongs to an import of other files; remove it, or choose another with --checkpoint",
+                "{} belongs to an import of other files or into another cluster; remove it, or choose another \
+                 with --checkpoint",
                 path.display()
             )));
         }
@@ -107,9 +109,9 @@ fn checkpoint_error(path: &Path, error: &std::io::Error) -> Error {
     Error::Import(format!("checkpoint {}: {error}", path.display()))
 }
 
-/// Returns the header line that identifies an import by its sources' paths and sizes.
-fn title(sources: &[PathBuf]) -> Result<String> {
-    let mut title = "import".to_owned();
+/// Returns the header line that identifies an import by its target and its sources' paths and sizes.
+fn title(sources: &[PathBuf], target: &str) -> Result<String> {
+    let mut title = format!("import into {target}");
     for source in sources {
         let absolute = source.canonicalize().map_err(|error| checkpoint_error(source, &error))?;
         let size = absolute.metadata().map_or(0, |metadata| metadata.len());

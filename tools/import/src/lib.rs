@@ -23,6 +23,7 @@ use std::time::Instant;
 
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
+use mysql_async::prelude::Queryable;
 use rutile_transfer::error::Result;
 use rutile_transfer::load::TableLoad;
 use rutile_transfer::names::SourceNames;
@@ -136,7 +137,9 @@ pub fn run(args: &ImportArgs) -> LocalBoxFuture<'_, Result<()>> {
         }
         let plan = DumpPlan::check(&sources, args, &progress)?;
         let names = SourceNames::of_target(&server).await?;
-        let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources, names.case)?;
+        let target: Option<String> = server.connect("").await?.query_first("SELECT @@server_uuid").await?;
+        let target = target.unwrap_or_default();
+        let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources, &target, names.case)?;
         let is_resumed = checkpoint.count() > 0;
         if is_resumed {
             progress.print_line(&format!(

@@ -102,6 +102,25 @@ fn dumps_round_trip() -> Result<()> {
     db.stop()
 }
 
+#[test]
+fn import_into_another_cluster_refuses_the_checkpoint() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("dump.sql");
+    let checkpoint = dir.path().join("checkpoint");
+    std::fs::write(
+        &file,
+        "CREATE DATABASE shop; USE shop;\nCREATE TABLE item (id INT PRIMARY KEY);\nINSERT INTO item VALUES (1);\n\
+         CREATE TABLE sale (id INT PRIMARY KEY);\nINSERT INTO sale VALUES (1),(1);\n",
+    )?;
+    for expected in ["Duplicate entry", "into another cluster"] {
+        let mut db = Deployment::start()?;
+        let error = import(&db, &checkpoint, &[&file.to_string_lossy()]).err().context(expected)?;
+        ensure!(format!("{error:#}").contains(expected), "{error:#}");
+        db.stop()?;
+    }
+    Ok(())
+}
+
 /// Tables are imported atomically. After a failure, the same command resumes with the remaining ones.
 #[test]
 fn import_resumes_from_checkpoint() -> Result<()> {
