@@ -1,7 +1,7 @@
 //! Generates `docs/reference/functions.md`.
 //!
-//! The name of each built-in function must be in exactly one of three lists: [`OWN`], [`INTERNAL`], or
-//! `mysql_functions.txt`. That file has a paragraph for each category, whose first line is the heading.
+//! The name of each built-in function must be either in [`OWN`] or in `mysql_functions.txt`.
+//! That file has a paragraph for each category, whose first line is the heading.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -61,16 +61,7 @@ const OWN: &[(&str, &str, &str)] = &[
         "vector",
         "A vector as text, with the fewest digits that preserve its elements",
     ),
-    ("random", "[seed]", "A synonym of `RAND`"),
 ];
-
-/// The functions that implement operators and special syntax, and are not meant to be called by name.
-const INTERNAL: &str = "\
-    cast_as_geometrycollection cast_as_linestring cast_as_multilinestring cast_as_multipoint \
-    cast_as_multipolygon cast_as_point cast_as_polygon coerce convert_using date_literal fuzzy_date \
-    fuzzy_time getvar getvar_now is_false is_null is_true isfalse istrue json_key member_of neg row_key \
-    setvar sort_key stored_text_time system_value time_literal timestamp_literal to_json unary_minus \
-    whole_date whole_time";
 
 const INTRODUCTION: &str = "\
 # Function reference
@@ -110,14 +101,14 @@ fn mysql_categories() -> impl Iterator<Item = (&'static str, &'static str)> {
 fn every_function_is_in_one_list() {
     let mut listed = BTreeSet::new();
     let lists = mysql_categories().map(|(_, names)| names).chain(OWN.iter().map(|(names, ..)| *names));
-    for name in lists.chain([INTERNAL]).flat_map(str::split_whitespace) {
+    for name in lists.flat_map(str::split_whitespace) {
         assert!(listed.insert(name), "{name} is listed twice");
     }
     let names = [SCALAR, AGGREGATE, REWRITTEN].concat();
     let built_in: BTreeSet<&str> =
         names.into_iter().filter(|name| name.starts_with(char::is_alphabetic)).collect();
     let unlisted: Vec<_> = built_in.difference(&listed).collect();
-    assert!(unlisted.is_empty(), "describe in OWN, or add to mysql_functions.txt or INTERNAL: {unlisted:?}");
+    assert!(unlisted.is_empty(), "describe in OWN, or add to mysql_functions.txt: {unlisted:?}");
     let unknown: Vec<_> = listed.difference(&built_in).collect();
     assert!(unknown.is_empty(), "these are listed, but not built in: {unknown:?}");
 }
@@ -134,9 +125,5 @@ fn reference_is_up_to_date() {
     for (category, names) in mysql_categories() {
         writeln!(page, "| {category} | {} |", upper_case(names)).unwrap();
     }
-    page += "\n## Reserved names\n\n\
-             These functions implement operators and special syntax, and may change in any release. Do not \
-             call them. A call of a stored function with one of these names must name its database.\n\n";
-    writeln!(page, "{}", upper_case(INTERNAL)).unwrap();
     check_page("functions.md", &page);
 }

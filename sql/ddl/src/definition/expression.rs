@@ -194,7 +194,7 @@ pub fn stored(owner: ExprOwner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalCo
         if rutile_types::function_names::is_aggregate(&name) {
             return Err(Error::InvalidGroupFunction);
         }
-        let is_builtin = rutile_expr::registry::exists(&name);
+        let is_builtin = rutile_expr::registry::lookup_callable(&name).is_some();
         if !is_builtin || !owner.allows(&name) {
             let is_builtin = is_builtin || STATEFUL_FUNCTIONS.contains(&name.as_str());
             return Err(owner.disallowed_function(&if is_builtin { name } else { format!("`{name}`") }));
@@ -247,7 +247,7 @@ fn functions(expr: &ast::Expr) -> Vec<String> {
             E::Match { .. } => "match".to_owned(),
             _ => return false,
         };
-        let builtin = rutile_expr::registry::lookup(&name);
+        let builtin = rutile_expr::registry::lookup_callable(&name);
         names.push(builtin.map_or(name, |entry| entry.function.name.to_owned()));
         false
     });

@@ -89,7 +89,7 @@ fn reads_time_zone(expr: &Expr) -> bool {
 /// Returns the canonical lowercase name of a function.
 fn name_of(function: &ast::Function) -> String {
     let name = function.name.to_lowercase();
-    let builtin = rutile_expr::registry::lookup(&name);
+    let builtin = rutile_expr::registry::lookup_callable(&name);
     builtin.map_or(name, |entry| entry.function.name.to_owned())
 }
 

@@ -68,7 +68,6 @@ pub static ENTRIES: &[FunctionEntry] = &[
         1,
         resolve_binary,
     ),
-    FunctionEntry::custom(ScalarFunction::strict("convert_using", cast), 2, 2, resolve_using),
     FunctionEntry::fixed(
         ScalarFunction::strict("system_value", |_, args| Ok(args[0].clone())),
         1,
@@ -98,16 +97,6 @@ fn unresolvable(_: &EvalContext, entry: &'static FunctionEntry, _: Vec<Expr>) ->
 fn resolve_binary(_: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
     let to = FieldType::varchar(LENGTH_UNSPECIFIED, Collation::Binary);
     let arg = args.into_iter().next().unwrap_or_else(Expr::null);
-    Ok(super::registry::explicit_cast(arg, to))
-}
-
-/// `CONVERT(x USING charset)`; the character set's name is a string literal.
-fn resolve_using(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) -> Result<Expr> {
-    let mut args = args.into_iter();
-    let arg = args.next().unwrap_or_else(Expr::null);
-    let name = args.next().unwrap_or_else(Expr::null).eval_scalar(ctx)?;
-    let charset = Charset::from_name(name.as_str().unwrap_or_default())?;
-    let to = FieldType::varchar(LENGTH_UNSPECIFIED, charset.default_collation());
     Ok(super::registry::explicit_cast(arg, to))
 }
 

@@ -179,9 +179,6 @@ const ALIASES: &[(&str, &str)] = &[
     ("!=", "<>"),
     ("mod", "%"),
     ("isnull", "is_null"),
-    ("istrue", "is_true"),
-    ("isfalse", "is_false"),
-    ("unary_minus", "neg"),
     ("rlike", "regexp"),
     ("ceiling", "ceil"),
     ("power", "pow"),
@@ -204,7 +201,6 @@ const ALIASES: &[(&str, &str)] = &[
     ("session_user", "user"),
     ("system_user", "user"),
     ("sha", "sha1"),
-    ("random", "rand"),
     ("json_merge", "json_merge_preserve"),
     ("geometrycollection", "geomcollection"),
     ("st_asbinary", "st_aswkb"),
@@ -263,10 +259,12 @@ pub fn function(name: &str) -> Option<&'static ScalarFunction> {
     unlisted.into_iter().find(|f| f.name == name).or_else(listed)
 }
 
-/// Returns true if a built-in function with this name exists.
+/// Finds the scalar function that a statement calls by this name, in any letter case. Unlike [`lookup`], it
+/// does not find the functions that implement special syntax, whose names are free for stored functions.
 #[must_use]
-pub fn exists(name: &str) -> bool {
-    lookup(name).is_some()
+pub fn lookup_callable(name: &str) -> Option<&'static FunctionEntry> {
+    let name = name.to_ascii_lowercase();
+    lookup(&name).filter(|_| rutile_types::function_names::is_scalar(&name))
 }
 
 /// Builds a typed call of a built-in function or operator.
@@ -645,10 +643,24 @@ pub mod ret {
 mod tests {
     use rutile_types::function_names;
 
+    /// The functions that implement special syntax, and that a statement cannot call by name.
+    #[rustfmt::skip]
+    const INTERNAL: &[&str] = &[
+        "cast_as_geometrycollection", "cast_as_linestring", "cast_as_multilinestring", "cast_as_multipoint",
+        "cast_as_multipolygon", "cast_as_point", "cast_as_polygon", "coerce", "date_literal", "fuzzy_date",
+        "fuzzy_time", "getvar", "getvar_now", "is_false", "is_null", "is_true", "json_key", "member_of",
+        "neg", "row_key", "setvar", "sort_key", "stored_text_time", "system_value", "time_literal",
+        "timestamp_literal", "to_json", "whole_date", "whole_time",
+    ];
+
     #[test]
     fn list_of_names_matches_the_registry() {
-        let mut registered: Vec<&str> = super::index().keys().copied().collect();
-        registered.sort_unstable();
-        assert_eq!(function_names::SCALAR, registered, "update `SCALAR` in function_names.rs");
+        let names = super::index().keys().copied();
+        let mut callable: Vec<&str> = names.filter(|name| !INTERNAL.contains(name)).collect();
+        callable.sort_unstable();
+        assert_eq!(function_names::SCALAR, callable, "update `SCALAR` in function_names.rs, or `INTERNAL`");
+        for name in INTERNAL {
+            assert!(super::lookup(name).is_some() && super::lookup_callable(name).is_none(), "{name}");
+        }
     }
 }

@@ -12,7 +12,6 @@ use rutile_parser::ast;
 use rutile_parser::ast::ProgramKind;
 use rutile_schema::model::StoredProgram;
 use rutile_types::field_type::Family;
-use rutile_types::function_names::is_aggregate;
 use rutile_types::{Charset, FieldType, MysqlType};
 
 use super::search_key::SearchRole;
@@ -179,8 +178,7 @@ fn is_pure(expr: &ast::Expr) -> bool {
     use ast::Expr as E;
     match expr {
         E::Function(call) => {
-            let entry =
-                registry::lookup(&call.name).filter(|_| call.schema.is_none() && !is_aggregate(&call.name));
+            let entry = registry::lookup_callable(&call.name).filter(|_| call.schema.is_none());
             entry.is_some_and(|entry| entry.function.volatility == Volatility::Immutable)
         }
         E::Column(_)

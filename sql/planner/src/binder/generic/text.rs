@@ -6,7 +6,6 @@ use rutile_expr::{Volatility, registry};
 use rutile_parser::ast;
 use rutile_parser::ast::LiteralPosition;
 use rutile_parser::text::shape::{ArgumentKind, Shape};
-use rutile_types::function_names::is_aggregate;
 
 /// The text of one execution.
 #[derive(Clone, Copy)]
@@ -136,7 +135,7 @@ pub(super) fn is_standalone(expr: &ast::Expr, volatility_max: Volatility) -> boo
     use ast::Expr as E;
     !expr.any(&mut |part| match part {
         E::Function(call) => {
-            let entry = registry::lookup(&call.name).filter(|_| !is_aggregate(&call.name));
+            let entry = registry::lookup_callable(&call.name).filter(|_| call.schema.is_none());
             call.over.is_some() || entry.is_none_or(|entry| entry.function.volatility > volatility_max)
         }
         E::Literal(..) | E::Param(_) | E::UserVar(_) | E::SystemVar { .. } | E::Unit(_) => false,
