@@ -207,7 +207,13 @@ fn size(value: &Datum) -> usize {
 
 fn concat(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let len = args.iter().map(|a| bytes(a).len()).sum();
-    output_within_limit(scope, "concat", len, || args.iter().flat_map(bytes).copied().collect())
+    output_within_limit(scope, "concat", len, || {
+        let mut output = Vec::with_capacity(len);
+        for arg in args {
+            output.extend_from_slice(bytes(arg));
+        }
+        output
+    })
 }
 
 fn concat_ws(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
