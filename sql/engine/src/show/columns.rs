@@ -3,7 +3,7 @@
 use rutile_catalog::display::describe;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
-use rutile_executor::system_tables::{column_privileges, opt_string, string, uint};
+use rutile_executor::system_tables::{VisibleStatistics, column_privileges, opt_string, string, uint};
 use rutile_parser::ast::ObjectName;
 use rutile_planner::binder;
 use rutile_types::Datum;
@@ -58,7 +58,9 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
 ///
 /// Fails if the database or table does not exist.
 pub fn indexes(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResult> {
-    let (_, table) = resolve_table(name, ctx)?;
+    let (database, table) = resolve_table(name, ctx)?;
+    let access = ctx.environment.security_context();
+    let visible = VisibleStatistics { access: &access, database: &database.info.name, table };
     let mut rows = Vec::new();
     for index in table.indexes.iter().filter(|index| index.state.is_public()) {
         for (position, part) in index.columns.iter().enumerate() {
@@ -72,7 +74,7 @@ pub fn indexes(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResult> 
                 uint(position as u64 + 1),
                 opt_string(name),
                 order.map_or(Datum::Null, string),
-                uint(ctx.statistics.cardinality(table, index, position)),
+                visible.cardinality(&ctx.statistics, index, position).map_or(Datum::Null, uint),
                 length.map_or(Datum::Null, |length| uint(u64::from(length))),
                 Datum::Null,
                 string(if column.ty.not_null { "" } else { "YES" }),

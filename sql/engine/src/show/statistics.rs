@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
-use rutile_executor::system_tables::{datetime_from_ms, select_tables, string, uint};
+use rutile_executor::system_tables::{VisibleStatistics, datetime_from_ms, select_tables, string, uint};
 use rutile_parser::ast::Statement;
 use rutile_planner::binder;
 use rutile_schema::model::{TableInfo, TableKind};
@@ -83,7 +83,7 @@ pub fn meta(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult>
     Ok(result)
 }
 
-/// Builds the result of SHOW STATS_HISTOGRAMS.
+/// Builds the result of SHOW STATS_HISTOGRAMS, with the columns and indexes that the account may see.
 ///
 /// # Errors
 ///
@@ -94,6 +94,7 @@ pub async fn histograms(statement: &Statement, ctx: &StatementContext) -> Result
     let result = empty_result(titles, ctx);
     let mut rows = Vec::new();
     let selected = tables(&result, statement, ctx)?;
+    let access = ctx.environment.security_context();
     for (db, table, summary) in selected {
         if summary.is_pseudo() {
             continue;
@@ -104,7 +105,8 @@ pub async fn histograms(statement: &Statement, ctx: &StatementContext) -> Result
             let time = analyze_time(&stats, ctx);
             vec![string(&db), string(&table.name), string(""), string(name), uint(u64::from(is_index)), time]
         };
-        for (_, column) in table.public_columns() {
+        let visible = VisibleStatistics { access: &access, database: &db, table: &table };
+        for (_, column) in table.public_columns().filter(|(_, column)| visible.includes_column(column)) {
             let Some(column_stats) = stats.columns.get(&column.id) else { continue };
             let mut row = row_prefix(&column.name, false);
             row.push(uint(column_stats.ndv.round() as u64));
@@ -116,7 +118,9 @@ pub async fn histograms(statement: &Statement, ctx: &StatementContext) -> Result
             ]);
             rows.push(row);
         }
-        for index in table.indexes.iter().filter(|index| index.state.is_public()) {
+        for index in
+            table.indexes.iter().filter(|index| index.state.is_public() && visible.includes_index(index))
+        {
             let Some(ndv) = stats.indexes.get(&index.id).and_then(|index| index.ndvs.last()) else {
                 continue;
             };

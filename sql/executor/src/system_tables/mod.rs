@@ -23,10 +23,12 @@ mod statements;
 mod tables;
 mod ttl;
 mod views;
+mod visible_statistics;
 
 pub use monitoring::{deadlock_report, engine_status, performance_schema_status};
 pub use request::{SystemScan, select_tables};
 pub use tables::{next_auto_id, next_auto_ids, sizes};
+pub use visible_statistics::VisibleStatistics;
 
 use std::sync::Arc;
 

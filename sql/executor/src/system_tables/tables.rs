@@ -11,7 +11,9 @@ use rutile_schema::model::{
 use rutile_types::{Datum, FieldType};
 
 use super::request::TableRequest;
-use super::{CATALOG, Row, datetime_from_ms, opt_int, opt_string, opt_uint, string, uint, yes_no};
+use super::{
+    CATALOG, Row, VisibleStatistics, datetime_from_ms, opt_int, opt_string, opt_uint, string, uint, yes_no,
+};
 use crate::context::StatementContext;
 
 /// Number of tables whose sizes are read concurrently.
@@ -258,22 +260,25 @@ fn parts(index: &IndexInfo) -> impl Iterator<Item = (u64, &IndexColumnInfo)> {
     index.columns.iter().enumerate().map(|(position, part)| (position as u64 + 1, part))
 }
 
-/// Returns the rows of `COLUMN_STATISTICS`: the explicitly requested histograms.
+/// Returns the rows of `COLUMN_STATISTICS`: the explicitly requested histograms that the account may see.
 ///
 /// # Errors
 ///
 /// Fails if an analysis cannot be loaded.
 pub async fn column_statistics(request: &TableRequest<'_>) -> Result<Vec<Row>> {
     let ctx = request.ctx;
+    let access = ctx.environment.security_context();
     let mut rows = Vec::new();
     for (database, table) in request.tables() {
         if !ctx.statistics.has_histograms(table.id) {
             continue;
         }
         let stats = ctx.statistics.table_stats(&ctx.client, table).await?;
+        let visible = VisibleStatistics { access: &access, database: &database.name, table };
         for (_, column) in table.public_columns() {
             if let Some(histogram) =
                 stats.columns.get(&column.id).and_then(|column_stats| column_stats.mysql_histogram.as_ref())
+                && visible.includes_column(column)
             {
                 rows.push(vec![
                     string(&database.name),
@@ -288,13 +293,16 @@ pub async fn column_statistics(request: &TableRequest<'_>) -> Result<Vec<Row>> {
 }
 
 pub fn statistics(request: &TableRequest<'_>) -> Vec<Row> {
+    let access = request.ctx.environment.security_context();
     let mut rows = Vec::new();
     for (database, table) in request.tables() {
+        let visible = VisibleStatistics { access: &access, database: &database.name, table };
         for index in public_indexes(table) {
             for (position, part) in parts(index) {
                 let column = &table.columns[part.offset];
                 let (name, expression) = describe::key_part(table, part);
                 let (order, length) = describe::key_order_and_length(index, part);
+                let cardinality = visible.cardinality(&request.ctx.statistics, index, position as usize - 1);
                 rows.push(vec![
                     string(CATALOG),
                     string(&database.name),
@@ -305,7 +313,7 @@ pub fn statistics(request: &TableRequest<'_>) -> Vec<Row> {
                     uint(position),
                     opt_string(name),
                     order.map_or(Datum::Null, string),
-                    Datum::Int(request.ctx.statistics.cardinality(table, index, position as usize - 1) as i64),
+                    opt_int(cardinality.map(|count| count as i64)),
                     opt_int(length.map(i64::from)),
                     Datum::Null,
                     string(if column.ty.not_null { "" } else { "YES" }),

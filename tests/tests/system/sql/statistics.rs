@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Row};
+use mysql_async::{Conn, OptsBuilder, Row};
 use rutile_tests::process::{Playground, SqlServer, connect};
 use rutile_tests::wait::until_async;
 
@@ -155,6 +155,54 @@ async fn check_histograms(conn: &mut Conn) -> Result<()> {
         "{dropped:?}"
     );
     Ok(())
+}
+
+/// Returns the values of the column `name` in the rows of a statement whose column `figure` is not NULL.
+async fn names_with(conn: &mut Conn, sql: &str, name: &str, figure: &str) -> Result<Vec<String>> {
+    let rows: Vec<Row> = conn.query(sql).await?;
+    let cell = |row: &Row, column: &str| row.get::<Option<String>, _>(column).flatten();
+    let mut names: Vec<String> =
+        rows.iter().filter_map(|row| cell(row, figure).and(cell(row, name))).collect();
+    names.sort();
+    names.dedup();
+    Ok(names)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn statistics_need_select_on_their_columns() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut root = db.connect("").await?;
+    for sql in [
+        "CREATE DATABASE d",
+        "CREATE TABLE d.t (a INT, b INT, KEY ka (a), KEY kab (a, b), KEY kf ((b + 1)))",
+        "INSERT INTO d.t VALUES (1, 1), (1, 2), (2, 3)",
+        "ANALYZE TABLE d.t",
+        "ANALYZE TABLE d.t UPDATE HISTOGRAM ON a, b",
+        "CREATE USER reader, partial, writer",
+        "GRANT SELECT ON d.t TO reader",
+        "GRANT SELECT (a), INSERT (b) ON d.t TO partial",
+        "GRANT INSERT ON d.t TO writer",
+    ] {
+        root.query_drop(sql).await?;
+    }
+    let cases: [(&str, &[&str], &[&str]); 3] =
+        [("reader", &["a", "b"], &["ka", "kab", "kf"]), ("partial", &["a"], &["ka"]), ("writer", &[], &[])];
+    for (user, columns, indexes) in cases {
+        let options = OptsBuilder::from_opts(root.opts().clone()).user(Some(user));
+        let mut conn = Conn::new(options).await?;
+        for (sql, name, figure, expected) in [
+            ("SHOW STATS_HISTOGRAMS WHERE Is_index = 0", "Column_name", "Distinct_count", columns),
+            ("SHOW STATS_HISTOGRAMS WHERE Is_index = 1", "Column_name", "Distinct_count", indexes),
+            ("TABLE information_schema.COLUMN_STATISTICS", "COLUMN_NAME", "HISTOGRAM", columns),
+            ("TABLE information_schema.STATISTICS", "INDEX_NAME", "CARDINALITY", indexes),
+            ("SHOW INDEX FROM d.t", "Key_name", "Cardinality", indexes),
+        ] {
+            let actual = names_with(&mut conn, sql, name, figure).await?;
+            ensure!(actual == expected, "{sql} shows {actual:?} to {user}");
+        }
+    }
+    drop(root);
+    db.stop()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
