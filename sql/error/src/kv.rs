@@ -17,9 +17,10 @@ impl From<KvError> for Error {
             KvError::KeyTooLarge { size_bytes, limit_bytes } => {
                 Error::KeyTooLargeForStore { bytes: size_bytes, limit_bytes }
             }
-            KvError::WriteConflict { .. } | KvError::Aborted { .. } => {
-                Error::WriteConflict { detail: error.to_string() }
-            }
+            KvError::WriteConflict { start_ts, conflict_commit_ts, reason, .. } => Error::WriteConflict {
+                detail: format!("start_ts {start_ts}, conflict_commit_ts {conflict_commit_ts}: {reason}"),
+            },
+            KvError::Aborted { .. } => Error::WriteConflict { detail: error.to_string() },
             KvError::KeyIsLocked { .. } | KvError::LockWaitTimeout { .. } => Error::LockWaitTimeout,
             KvError::LockLost { .. } => Error::LockLost,
             KvError::LockNoWait { .. } => Error::LockNowait,
@@ -41,5 +42,25 @@ impl From<KvError> for Error {
             | KvError::ChangeFeed(_)
             | KvError::Protocol(_) => Error::internal(error.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_conflict_is_named_once() {
+        let error = Error::from(KvError::WriteConflict {
+            key: Vec::new().into(),
+            start_ts: 1,
+            conflict_start_ts: 2,
+            conflict_commit_ts: 3,
+            reason: "optimistic",
+        });
+        assert_eq!(
+            error.to_string(),
+            "Write conflict, start_ts 1, conflict_commit_ts 3: optimistic [try again later]"
+        );
     }
 }
