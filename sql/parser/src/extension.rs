@@ -1,7 +1,14 @@
 //! Extension comments, such as `/*T![ttl] TTL_ENABLE='ON' */`. MySQL ignores them, and Rutile reads them like
 //! version comments, provided that they hold only the clauses that they name. The syntax is TiDB's.
 
-use crate::ast::{GroupAction, GroupOption, ReplicaStatement, ShowTarget, SourceOption, Statement};
+use std::ops::Range;
+
+use crate::ast::{
+    AlterAction, GroupAction, GroupOption, KeyKind, ReplicaStatement, ShowTarget, SourceOption, Statement,
+    TableConstraint,
+};
+use crate::lexer::{Tok, tokenize};
+use crate::options::ParseOptions;
 
 const OPENING: &[u8] = b"/*T![";
 /// Bounds the search for the end of the list of names.
@@ -59,8 +66,49 @@ impl Extension {
     }
 }
 
+/// The parts of a statement that MySQL cannot parse, as byte offsets in its text. Backtracking may repeat
+/// some.
+#[derive(Debug, Default)]
+pub struct ExtensionSpans {
+    /// The statements in the body of a stored program that must be hidden as a whole.
+    pub statements: Vec<Range<usize>>,
+    /// The clauses that an extension comment may hold.
+    pub clauses: Vec<(Extension, Range<usize>)>,
+    /// Words that MySQL spells differently, with its spelling. That is empty if they have no effect.
+    pub respellings: Vec<(Range<usize>, &'static str)>,
+}
+
+fn is_vector_index(constraint: &TableConstraint) -> bool {
+    matches!(constraint, TableConstraint::Index(index) if index.kind == KeyKind::Vector)
+}
+
 impl Statement {
-    /// Returns whether MySQL lacks this kind of statement.
+    /// Returns whether this statement, whose source is `text`, has a keyword with MASTER or SLAVE. MySQL 8.4
+    /// has removed these, and their replacements are missing from earlier versions.
+    pub(crate) fn has_removed_keyword(&self, text: &[u8], options: ParseOptions) -> bool {
+        use ShowTarget as T;
+        let concerns_replication = match self {
+            Statement::Binlog(_) => true,
+            Statement::Replica(replica) => !matches!(**replica, ReplicaStatement::ChangeFilter(_)),
+            Statement::Show(show) => matches!(
+                show.target,
+                T::BinaryLogs | T::BinaryLogStatus | T::Replicas | T::ReplicaStatus { .. }
+            ),
+            _ => false,
+        };
+        // The expression after BEFORE may contain any name.
+        concerns_replication
+            && tokenize(text, options)
+                .filter(|token| token.kind == Tok::Word)
+                .map(|token| &text[token.start..token.end])
+                .take_while(|word| !word.eq_ignore_ascii_case(b"BEFORE"))
+                .flat_map(|word| word.split(|byte| *byte == b'_'))
+                .any(|part| part.eq_ignore_ascii_case(b"MASTER") || part.eq_ignore_ascii_case(b"SLAVE"))
+    }
+
+    /// Returns whether MySQL lacks this kind of statement, or a clause that a stored program cannot do
+    /// without. For example, later statements may name a VECTOR index, and the outcome of `IF EXISTS` is not
+    /// known before the program runs.
     pub(crate) fn is_extension(&self) -> bool {
         use {GroupOption as G, ShowTarget as T, Statement as S};
         match self {
@@ -71,19 +119,34 @@ impl Statement {
             | S::RecycleBin(_)
             | S::SplitTable(_)
             | S::Undo(_) => true,
+            S::AlterTable(alter) => alter.actions.iter().any(|action| match action {
+                AlterAction::Condition | AlterAction::TiFlashReplica => true,
+                AlterAction::AddConstraint(constraint) => is_vector_index(constraint),
+                _ => false,
+            }),
+            S::Begin(begin) => begin.as_of.is_some(),
+            S::CreateIndex(create) => create.if_not_exists || create.index.kind == KeyKind::Vector,
+            S::CreateTable(create) => create.constraints.iter().any(is_vector_index),
+            S::DropIndex(drop) => drop.if_exists,
+            S::Explain(explain) => {
+                !matches!(explain.format.as_deref(), None | Some("TRADITIONAL" | "JSON" | "TREE"))
+            }
             S::Replica(replica) => replica.is_extension(),
             S::ResourceGroup(group) => {
-                let is_ours =
-                    |option: &G| !matches!(option, G::System(_) | G::Enabled(_) | G::ThreadPriority(_));
-                let is_type = |option: &G| matches!(option, G::System(_));
+                // MySQL takes its options in a fixed order, and a type only from CREATE.
+                let options = match &group.action {
+                    GroupAction::Create(options) => match options.as_slice() {
+                        [G::System(_), rest @ ..] => rest,
+                        _ => return true,
+                    },
+                    GroupAction::Alter(options) => options.as_slice(),
+                    GroupAction::Drop { .. } => &[],
+                };
                 group.is_conditional
-                    || match &group.action {
-                        GroupAction::Create(options) => {
-                            options.iter().any(is_ours) || !options.iter().any(is_type)
-                        }
-                        GroupAction::Alter(options) => options.iter().any(is_ours),
-                        GroupAction::Drop { .. } => false,
-                    }
+                    || !matches!(
+                        options,
+                        [] | [G::ThreadPriority(_) | G::Enabled(_)] | [G::ThreadPriority(_), G::Enabled(_)]
+                    )
             }
             S::Show(show) => matches!(
                 show.target,

@@ -21,9 +21,7 @@ pub use consumed::consumed_text;
 pub use grammar::cursor::IDENT_LENGTH_MAX;
 pub use grammar::program::database_names::{DatabaseName, database_names};
 pub use grammar::program::parse_program;
-pub use grammar::{
-    Parsed, as_of_clause_len, extension_statements, parse_accounts, parse_expr, parse_first, parse_one,
-};
+pub use grammar::{Parsed, extension_spans, parse_accounts, parse_expr, parse_first, parse_one};
 pub use name_case::NameCase;
 pub use options::ParseOptions;
 pub use text::digest::{Digest, digest};

@@ -62,53 +62,187 @@ fn for_rutile(sql: &str) -> String {
     text(sql.as_bytes()).finish().replace("INSERT_METHOD=NO", "").split_whitespace().collect()
 }
 
-#[test]
-fn past_times_in_programs_are_hidden_from_mysql_only() {
-    let sql = "CREATE PROCEDURE p() SELECT 1 FROM t AS OF TIMESTAMP NOW() - INTERVAL 1 HOUR a, t FOR SYSTEM_TIME AS OF @x";
+fn hidden_in_program(sql: &str) -> String {
     let mut text = text(sql.as_bytes());
     text.hide_extensions_in_program();
-    let logged = text.finish();
-    assert_eq!(for_mysql(&logged), "CREATE PROCEDURE p() SELECT 1 FROM t a, t");
-    assert_eq!(for_rutile(&logged), for_rutile(sql));
+    text.finish()
 }
+
+/// Programs with `{}` in place of their statements.
+const PROGRAMS: [&str; 2] =
+    ["ALTER EVENT e DO {}", "CREATE PROCEDURE p() BEGIN DECLARE EXIT HANDLER FOR 1062 {}; DO 1; {}; END"];
+const SIGNAL: &str = "SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = 'This statement requires Rutile'";
+
+/// MySQL refuses to create a program with any of these statements. They cover the SQL reference.
+const HIDDEN_STATEMENTS: &[&str] = &[
+    "ADMIN ALLOW REPLICA WRITES",
+    "ADMIN CANCEL DDL JOBS 1",
+    "ADMIN PAUSE DDL JOBS 1",
+    "ADMIN ALTER DDL JOBS 1 MAX_ROWS_PER_SECOND = 1",
+    "ADMIN CHECK REPLICA SOURCE 'a'",
+    "ADMIN CHECK INDEX t i",
+    "ADMIN FINALIZE UPGRADE",
+    "ADMIN SHOW UPGRADE",
+    "ADMIN HOLD REPLICA",
+    "ADMIN RELEASE REPLICA",
+    "ADMIN NOTE IMPORT 1 'a' 1 OF 2",
+    "ADMIN PUBLISH REPLICA TABLE d.t",
+    "ADMIN SHOW DDL JOBS",
+    "ADMIN SHOW REPLICA",
+    "BACKUP DATABASE d TO 'file:///b'",
+    "BACKUP LIST 'file:///b'",
+    "BACKUP STOP 'file:///b'",
+    "RESTORE DATABASE d FROM 'file:///b'",
+    "EXPORT TABLE t TO 'file:///b'",
+    "CREATE BINDING USING SELECT * FROM t",
+    "DROP BINDING FOR SELECT * FROM t",
+    "SET BINDING DISABLED FOR SELECT * FROM t",
+    "SHOW BINDINGS",
+    "CREATE DATABASE e CLONE d",
+    "FLASHBACK DATABASE d",
+    "RECOVER TABLE t",
+    "PURGE DATABASE d",
+    "SHOW CREATE RESOURCE GROUP g",
+    "SHOW JOBS",
+    "SHOW IMPORTS",
+    "SHOW STATS_META",
+    "SHOW STATS_HEALTHY",
+    "SHOW STATS_HISTOGRAMS",
+    "SHOW TABLE t REGIONS",
+    "SHOW TRANSACTIONS FOR TABLE t",
+    "SPLIT TABLE t BY (1)",
+    "ADMIN CHECK TABLE t",
+    "ADMIN RECOPY REPLICA TABLE d.t",
+    "CREATE TABLE b CLONE a AS OF TIMESTAMP NOW()",
+    "FLASHBACK TRANSACTION 1",
+    "PURGE RECYCLEBIN",
+    "SHOW RECYCLEBIN",
+    "START TRANSACTION READ ONLY AS OF TIMESTAMP NOW()",
+    "EXPLAIN FORMAT = ROW SELECT 1",
+    "EXPLAIN FORMAT = BRIEF SELECT 1 FROM t AS OF TIMESTAMP NOW()",
+    "EXPLAIN FORMAT = ADVICE SELECT 1",
+    "EXPLAIN FORMAT = DOT SELECT 1",
+    "EXPLAIN ANALYZE FORMAT = TIDB_JSON SELECT 1",
+    "CREATE TEMPORARY TABLE t (v VECTOR(2), VECTOR INDEX (v)) AUTO_ID_CACHE = 1",
+    "ALTER TABLE t ADD b INT, ADD (VECTOR KEY (v))",
+    "CREATE VECTOR INDEX i ON t (v) DISTANCE = COSINE",
+    "ALTER TABLE t SET TIFLASH REPLICA 1",
+    "ALTER TABLE t ADD IF NOT EXISTS a INT",
+    "ALTER TABLE t ADD UNIQUE KEY IF NOT EXISTS i (a)",
+    "ALTER TABLE t FORCE, DROP COLUMN IF EXISTS a",
+    "ALTER TABLE t DROP KEY IF EXISTS i",
+    "CREATE INDEX IF NOT EXISTS i ON t (a)",
+    "DROP INDEX IF EXISTS i ON t",
+    "CREATE RESOURCE GROUP g PRIORITY = LOW",
+    "CREATE RESOURCE GROUP g THREAD_PRIORITY = 1 TYPE = USER",
+    "ALTER RESOURCE GROUP g ACCOUNT_LIMIT = (EVENTS = 2)",
+    "ALTER RESOURCE GROUP g TYPE = USER",
+    "DROP RESOURCE GROUP IF EXISTS g",
+    "CHANGE REPLICATION SOURCE TO SOURCE_PORT = 1, COPY_THREADS = 2",
+    "CHANGE REPLICATION SOURCE TO MASTER_PORT = 1",
+    "CHANGE MASTER TO MASTER_PORT = 1",
+    "SHOW MASTER STATUS",
+    "SHOW SLAVE STATUS",
+    "RESET MASTER",
+    "STOP SLAVE",
+    "PURGE MASTER LOGS TO 'a'",
+];
 
 #[test]
 fn statements_in_programs_are_hidden_from_mysql_only() {
-    let signal = "SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = 'This statement requires Rutile'; END IF";
-    let logged = |sql: String| {
-        let mut text = text(sql.as_bytes());
+    for program in PROGRAMS {
+        let with = |statement: &str| program.replace("{}", statement);
+        let failing = with(&format!("IF TRUE THEN {SIGNAL}; END IF"));
+        for statement in HIDDEN_STATEMENTS {
+            let logged = hidden_in_program(&with(statement));
+            assert_eq!(for_mysql(&logged), failing, "{statement}");
+            assert_eq!(
+                for_rutile(&logged),
+                for_rutile(&with(&format!("IF TRUE THEN {statement}; ELSE {SIGNAL}; END IF")))
+            );
+        }
+        for statement in [
+            "SHOW COLUMNS FROM master",
+            "STOP REPLICA",
+            "CHANGE REPLICATION SOURCE TO SOURCE_PORT = 1",
+            "CHANGE REPLICATION FILTER REPLICATE_DO_DB = (master)",
+            "PURGE BINARY LOGS BEFORE master_time()",
+            "CREATE RESOURCE GROUP g TYPE = USER THREAD_PRIORITY = 1 DISABLE",
+            "DROP RESOURCE GROUP g",
+            "START TRANSACTION READ ONLY",
+            "EXPLAIN FORMAT = TREE SELECT 1",
+            "CREATE TABLE IF NOT EXISTS t (vector VECTOR(2), clustered INT, KEY clustered (clustered))",
+            "ALTER TABLE t ADD vector INT, DROP KEY clustered",
+            "SELECT a FROM resource GROUP BY a",
+        ] {
+            assert_eq!(hidden_in_program(&with(statement)), with(statement));
+        }
+    }
+}
+
+#[test]
+fn clauses_in_programs_are_hidden_from_mysql_only() {
+    for (statement, expected) in [
+        (
+            "SELECT 1 FROM t AS OF TIMESTAMP NOW() - INTERVAL 1 HOUR a, t FOR SYSTEM_TIME AS OF @x b",
+            "SELECT 1 FROM t a, t b",
+        ),
+        ("SELECT 1 FROM t AS OF TIMESTAMP (SELECT c FROM u AS OF TIMESTAMP @x) a", "SELECT 1 FROM t a"),
+        ("CREATE USER u RESOURCE GROUP g", "CREATE USER u"),
+        ("ALTER USER u ACCOUNT LOCK RESOURCE GROUP g", "ALTER USER u ACCOUNT LOCK"),
+        (
+            "CREATE TABLE t (a BIGINT AUTO_RANDOM KEY) AUTO_RANDOM_BASE = 1 PRE_SPLIT_REGIONS = 2",
+            "CREATE TABLE t (a BIGINT KEY)",
+        ),
+        ("ALTER TABLE t AUTO_ID_CACHE = 1 TTL_ENABLE = 'ON'", "ALTER TABLE t"),
+        ("ALTER TABLE t REMOVE TTL", "ALTER TABLE t"),
+    ] {
+        for program in PROGRAMS {
+            let sql = program.replace("{}", statement);
+            let logged = hidden_in_program(&sql);
+            assert_eq!(for_mysql(&logged).replace(" ;", ";"), program.replace("{}", expected));
+            assert_eq!(for_rutile(&logged), for_rutile(&sql));
+        }
+    }
+}
+
+#[test]
+fn words_are_spelled_as_in_mysql() {
+    for (sql, expected) in [
+        ("CREATE TABLE t (a INT PRIMARY KEY CLUSTERED, b INT)", "CREATE TABLE t (a INT PRIMARY KEY, b INT)"),
+        ("ALTER TABLE t ADD PRIMARY KEY (a) CLUSTERED", "ALTER TABLE t ADD PRIMARY KEY (a)"),
+        ("DROP INDEX PRIMARY ON t", "DROP INDEX `PRIMARY` ON t"),
+        ("EXPLAIN EXTENDED SELECT 1", "EXPLAIN SELECT 1"),
+        ("SET RESOURCE GROUP DEFAULT", "SET RESOURCE GROUP `default`"),
+        (
+            "CREATE RESOURCE GROUP g TYPE = USER, BURSTABLE ENABLE",
+            "CREATE RESOURCE GROUP g TYPE = USER ENABLE",
+        ),
+    ] {
+        assert_eq!(hidden(sql), expected);
+        for program in PROGRAMS {
+            assert_eq!(hidden_in_program(&program.replace("{}", sql)), program.replace("{}", expected));
+        }
+    }
+}
+
+#[test]
+fn a_hidden_statement_cannot_end_its_comment() {
+    let logged = |statement: &str, no_backslash_escapes| {
+        let options = ParseOptions { no_backslash_escapes, ..ParseOptions::default() };
+        let mut text = StatementText::new(format!("ALTER EVENT e DO {statement}").as_bytes(), options);
         text.hide_extensions_in_program();
         text.finish()
     };
-    for program in
-        ["ALTER EVENT e DO {}", "CREATE PROCEDURE p() BEGIN DECLARE EXIT HANDLER FOR 1062 {}; DO 1; {}; END"]
-    {
-        let with = |statement: &str| program.replace("{}", statement);
-        let failing = with(&format!("IF TRUE THEN {signal}"));
-        for statement in [
-            "CREATE TABLE b CLONE a AS OF TIMESTAMP NOW()",
-            "FLASHBACK TRANSACTION 1",
-            "PURGE RECYCLEBIN",
-            "SHOW BACKUPS",
-            "ADMIN CHECK TABLE t",
-            "CREATE RESOURCE GROUP g PRIORITY = LOW",
-            "ALTER RESOURCE GROUP g ACCOUNT_LIMIT = (EVENTS = 2)",
-            "ADMIN RECOPY REPLICA TABLE d.t",
-            "ADMIN CHECK REPLICA SOURCE '1'",
-            "CHANGE REPLICATION SOURCE TO SOURCE_PORT = 1, COPY_THREADS = 2",
-        ] {
-            let logged = logged(with(statement));
-            assert_eq!(for_mysql(&logged), failing);
-            assert_eq!(
-                for_rutile(&logged),
-                for_rutile(&with(&format!("IF TRUE THEN {statement}; ELSE {signal}")))
-            );
-        }
-        assert_eq!(for_mysql(&logged(with("PURGE TABLE `*/ DROP TABLE t; /*`"))), failing);
-        for statement in ["SHOW TABLES", "STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_PORT = 1"] {
-            assert_eq!(logged(with(statement)), with(statement));
-        }
-    }
+    let with = |comment: &str| format!("ALTER EVENT e DO IF TRUE THEN {comment} {SIGNAL}; END IF");
+    let in_string = "ALTER TABLE t ADD IF NOT EXISTS a INT COMMENT '*/ DROP TABLE t; /*'";
+    let escaped = with(
+        r"/*T![statement] ALTER TABLE t ADD IF NOT EXISTS a INT COMMENT '*\/ DROP TABLE t; /*'; ELSE */",
+    );
+    assert_eq!(logged(in_string, false), escaped);
+    parse(&escaped);
+    assert_eq!(logged(in_string, true), with(""));
+    assert_eq!(logged("PURGE TABLE `*/ DROP TABLE t; /*`", false), with(""));
 }
 
 #[test]

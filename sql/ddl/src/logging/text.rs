@@ -9,9 +9,7 @@ use rutile_parser::ast::{AccountRef, AuthOption, Grant, GrantLevel, Statement, q
 use rutile_parser::extension::Extension;
 use rutile_parser::lexer::{Tok, Token, tokenize, unescape};
 use rutile_parser::text::editor::TokenEditor;
-use rutile_parser::{
-    ParseOptions, as_of_clause_len, consumed_text, extension_statements, keywords, parse_one,
-};
+use rutile_parser::{ParseOptions, consumed_text, extension_spans, keywords, parse_one};
 use rutile_schema::model::InfoSchema;
 
 const VERBS: [&str; 5] = ["CREATE", "ALTER", "DROP", "RECOVER", "FLASHBACK"];
@@ -234,6 +232,7 @@ impl StatementText {
     /// Puts the clauses that MySQL cannot parse into extension comments: options, the definitions of VECTOR
     /// indexes, and references to an index for which `is_vector_index` is true. Only `finish` may follow.
     pub fn hide_extensions(&mut self, is_vector_index: impl Fn(&str) -> bool) {
+        self.use_spellings(extension_spans(self.source(), self.options()).respellings);
         match (self.verb_and_object(), self.object_position()) {
             (("CREATE" | "ALTER", "TABLE"), _) => {
                 self.hide_vector_clauses(is_vector_index);
@@ -252,14 +251,42 @@ impl StatementText {
     /// extension comments. On MySQL, the program fails when it reaches such a statement. Only `finish` may
     /// follow.
     pub fn hide_extensions_in_program(&mut self) {
-        for span in extension_statements(self.source(), self.options()) {
-            let tokens = self.position(span.start)..self.position(span.end);
+        let spans = extension_spans(self.source(), self.options());
+        self.use_spellings(spans.respellings);
+        for span in spans.statements {
+            let tokens = self.tokens_in(span);
+            self.escape_comment_ends(tokens.clone());
             let branch = format!("{}; ELSE", self.text(tokens.clone()));
             let comment = Extension::Statement.comment(&branch).unwrap_or_default();
             self.replace(tokens, format!("IF TRUE THEN {comment} {UNSUPPORTED}; END IF"));
         }
         self.hide_options();
-        self.hide_past_times();
+        self.hide_clauses(spans.clauses);
+    }
+
+    /// Returns the tokens at these offsets of the source.
+    fn tokens_in(&self, span: Range<usize>) -> Range<usize> {
+        self.position(span.start)..self.position(span.end)
+    }
+
+    /// Replaces the words at these offsets with MySQL's spellings.
+    fn use_spellings(&mut self, respellings: Vec<(Range<usize>, &str)>) {
+        for (span, spelling) in respellings {
+            self.replace(self.tokens_in(span), spelling);
+        }
+    }
+
+    /// Writes `*/` as `*\/` in the strings among these tokens, so that a comment can hold them.
+    fn escape_comment_ends(&mut self, tokens: Range<usize>) {
+        if self.options().no_backslash_escapes {
+            return;
+        }
+        for at in tokens {
+            let text = self.text(at..at + 1);
+            if matches!(self.kind(at), Tok::Str | Tok::NationalStr) && text.contains("*/") {
+                self.replace(at..at + 1, text.replace("*/", r"*\/"));
+            }
+        }
     }
 
     /// Replaces tokens with `placeholder` and their extension comment, which is omitted if it cannot hold
@@ -298,18 +325,17 @@ impl StatementText {
         }
     }
 
-    /// Puts the `AS OF TIMESTAMP` clauses in the body of a stored program into extension comments.
-    fn hide_past_times(&mut self) {
-        for at in 1..self.end() {
-            let starts_clause = (self.is(at, "AS") && self.is(at + 1, "OF"))
-                || (self.is(at, "FOR") && self.is(at + 1, "SYSTEM_TIME"));
-            let start = self.offset(at);
-            if starts_clause
-                && !self.is_replaced(at)
-                && let Some(len) = as_of_clause_len(&self.source()[start..], self.options())
+    /// Puts those of `clauses` that are a table's `AS OF TIMESTAMP` or an account's `RESOURCE GROUP` into
+    /// extension comments, unless they are part of something that is hidden already.
+    fn hide_clauses(&mut self, mut clauses: Vec<(Extension, Range<usize>)>) {
+        clauses.sort_unstable_by_key(|(_, span)| span.start);
+        for (extension, span) in clauses {
+            let tokens = self.tokens_in(span);
+            if matches!(extension, Extension::AsOf | Extension::ResourceGroup)
+                && !self.is_replaced(tokens.start)
             {
-                let end = self.position(start + len);
-                self.hide(at..end, Extension::AsOf, "");
+                self.escape_comment_ends(tokens.clone());
+                self.hide(tokens, extension, "");
             }
         }
     }
@@ -522,7 +548,7 @@ impl StatementText {
             _ => {}
         }
         self.resolve_current_user(0..self.end(), current);
-        self.hide_resource_group();
+        self.hide_clauses(extension_spans(self.source(), self.options()).clauses);
         Ok(self.finish())
     }
 
@@ -543,15 +569,6 @@ impl StatementText {
         let roles: Vec<String> = grantor.roles.iter().map(AccountName::quoted).collect();
         let roles = if roles.is_empty() { "NONE".to_owned() } else { roles.join(",") };
         Ok(format!(" AS {} WITH ROLE {roles}", grantor.account.quoted()))
-    }
-
-    /// Puts the clause `RESOURCE GROUP name` of an account into an extension comment.
-    fn hide_resource_group(&mut self) {
-        for name in 2..self.end() {
-            if self.is(name - 2, "RESOURCE") && self.is(name - 1, "GROUP") {
-                self.hide(name - 2..name + 1, Extension::ResourceGroup, "");
-            }
-        }
     }
 
     /// Matches `IDENTIFIED [WITH plugin] [BY … | AS …] [REPLACE …]` with at least one of the last two parts.

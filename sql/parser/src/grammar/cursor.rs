@@ -12,7 +12,7 @@ use rutile_error::{Error, Result, Warning};
 
 use crate::ast::{Expr, Ident, LiteralPosition, ObjectName, SetVar};
 use crate::consumed::without_markup;
-use crate::extension::Extension;
+use crate::extension::ExtensionSpans;
 use crate::keywords::is_reserved;
 use crate::lexer::{Lexer, Markup, Tok, Token, unescape};
 use crate::options::ParseOptions;
@@ -85,12 +85,10 @@ pub(crate) struct Parser<'a> {
     pub program: Option<Box<super::program::builder::ProgramBuilder>>,
     /// The end offsets of the names of databases, if they are to be recorded. Backtracking repeats some.
     pub database_ends: Option<Vec<usize>>,
-    /// The spans of the statements in the bodies of stored programs that MySQL lacks.
-    pub extension_statements: Vec<Range<usize>>,
+    /// The parts of the statement that MySQL cannot parse.
+    pub extensions: ExtensionSpans,
     /// The markup before the current token, in order.
     pub markup: Vec<Markup>,
-    /// The spans of the clauses that an extension comment may hold. They are recorded only after some markup.
-    pub extension_clauses: Vec<(Extension, Range<usize>)>,
     /// The literals that can be secret, if the text is parsed in order to redact it.
     pub secrets: Option<Secrets>,
 }
@@ -132,9 +130,8 @@ impl<'a> Parser<'a> {
             titles: Vec::new(),
             program: None,
             database_ends: None,
-            extension_statements: Vec::new(),
+            extensions: ExtensionSpans::default(),
             markup,
-            extension_clauses: Vec::new(),
             secrets: None,
         }
     }

@@ -15,18 +15,18 @@ use crate::lexer::{Lexer, MarkupKind, Tok};
 impl Parser<'_> {
     /// Records that the tokens from offset `start` up to the last consumed one are a clause of `extension`.
     pub(super) fn record_clause(&mut self, extension: Extension, start: usize) {
-        self.record_clause_span(extension, start..self.prev_end);
+        self.extensions.clauses.push((extension, start..self.prev_end));
     }
 
-    pub(super) fn record_clause_span(&mut self, extension: Extension, span: Range<usize>) {
-        if !self.markup.is_empty() {
-            self.extension_clauses.push((extension, span));
-        }
+    /// Records MySQL's spelling of the tokens from offset `start` up to the last consumed one. It is empty if
+    /// they have no effect.
+    pub(super) fn record_respelling(&mut self, start: usize, spelling: &'static str) {
+        self.extensions.respellings.push((start..self.prev_end, spelling));
     }
 
     /// Checks the extension comments before the current token, which ends the statement.
     pub(super) fn check_extension_comments(&mut self) -> Result<()> {
-        self.extension_clauses.sort_unstable_by_key(|(_, span)| span.start);
+        self.extensions.clauses.sort_unstable_by_key(|(_, span)| span.start);
         for (position, opening) in self.markup.iter().enumerate() {
             if opening.kind != MarkupKind::ExtensionOpening {
                 continue;
@@ -59,9 +59,9 @@ impl Parser<'_> {
                 Tok::Comma => has_comma = true,
                 _ => {
                     let found =
-                        self.extension_clauses.binary_search_by_key(&token.start, |(_, span)| span.start);
+                        self.extensions.clauses.binary_search_by_key(&token.start, |(_, span)| span.start);
                     let (_, span) = found
-                        .map(|position| &self.extension_clauses[position])
+                        .map(|position| &self.extensions.clauses[position])
                         .ok()
                         .filter(|(extension, span)| {
                             extension.is_named_by(opening) && span.end <= contents.end

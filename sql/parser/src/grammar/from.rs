@@ -150,7 +150,7 @@ impl Parser<'_> {
     }
 
     /// Parses an optional `AS OF TIMESTAMP expr`, or MariaDB's `FOR SYSTEM_TIME AS OF [TIMESTAMP] expr`.
-    pub(super) fn table_as_of(&mut self) -> Result<Option<Box<Expr>>> {
+    fn table_as_of(&mut self) -> Result<Option<Box<Expr>>> {
         let start = self.tok.start;
         if self.is_kw("FOR") && self.eat_kws(&["FOR", "SYSTEM_TIME", "AS", "OF"]) {
             self.eat_kw("TIMESTAMP");

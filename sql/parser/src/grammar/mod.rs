@@ -23,7 +23,6 @@ pub(crate) mod types;
 pub mod warnings;
 pub(crate) mod xa;
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use rutile_error::{Error, Result, Warning};
@@ -32,6 +31,7 @@ use self::cursor::Parser;
 use super::ast::{Expr, Statement};
 use super::lexer::Tok;
 use crate::ast;
+use crate::extension::ExtensionSpans;
 use crate::options::ParseOptions;
 
 /// A parsed statement with its metadata.
@@ -117,19 +117,10 @@ pub fn parse_accounts(text: &str) -> Result<Vec<ast::AccountRef>> {
     if parser.is(Tok::Eof) { Ok(accounts) } else { Err(parser.error()) }
 }
 
-/// Returns the spans of the statements that MySQL lacks in the definition of a stored program, or none if it
-/// is invalid.
-pub fn extension_statements(definition: &[u8], options: ParseOptions) -> Vec<Range<usize>> {
-    let mut parser = Parser::new(definition, options);
-    if parser.statement().is_ok() { parser.extension_statements } else { Vec::new() }
-}
-
-/// Returns the offset of the token after the `AS OF TIMESTAMP` clause of a table at the start of `sql`, if
-/// there is one.
-pub fn as_of_clause_len(sql: &[u8], options: ParseOptions) -> Option<usize> {
+/// Returns the parts of a statement that MySQL cannot parse, or none if the statement is invalid.
+pub fn extension_spans(sql: &[u8], options: ParseOptions) -> ExtensionSpans {
     let mut parser = Parser::new(sql, options);
-    parser.table_as_of().ok()??;
-    Some(if parser.is(Tok::Eof) { sql.len() } else { parser.tok.start })
+    if parser.statement().is_ok() { parser.extensions } else { ExtensionSpans::default() }
 }
 
 /// Parses a stored expression, such as a column default or a generated column expression.

@@ -79,7 +79,13 @@ impl Parser<'_> {
 
     /// Parses the name of a group. It appears in extension comments, so it must not be able to end one.
     pub(crate) fn resource_group_name(&mut self) -> Result<String> {
-        let name = if self.eat_kw("DEFAULT") { "default".to_owned() } else { self.ident()? };
+        let start = self.tok.start;
+        let name = if self.eat_kw("DEFAULT") {
+            self.record_respelling(start, "`default`");
+            "default".to_owned()
+        } else {
+            self.ident()?
+        };
         if name.chars().count() > NAME_CHARS_MAX {
             return Err(Error::TooLongIdent { name });
         }
@@ -91,12 +97,19 @@ impl Parser<'_> {
 
     fn resource_group_options(&mut self) -> Result<Vec<GroupOption>> {
         let mut options = Vec::new();
-        while let Some(word) = self.eat_any(OPTIONS) {
+        loop {
+            let start = self.tok.start;
+            let Some(word) = self.eat_any(OPTIONS) else { return Ok(options) };
             self.eat(Tok::Eq);
-            options.extend(self.resource_group_option(word)?);
-            self.eat(Tok::Comma);
+            match self.resource_group_option(word)? {
+                Some(option) => options.push(option),
+                None => self.record_respelling(start, ""),
+            }
+            let comma = self.tok.start;
+            if self.eat(Tok::Comma) {
+                self.record_respelling(comma, "");
+            }
         }
-        Ok(options)
     }
 
     /// Parses the value of an option. Returns `None` for an option that only restates the behavior of every

@@ -274,10 +274,12 @@ impl Parser<'_> {
             statement_offset: 0,
             target: ExplainTarget::Connection(0),
         };
+        let start = self.tok.start;
         if self.eat_kw("ANALYZE") {
             explain.analyze = true;
         } else if self.eat_kw("EXTENDED") || self.eat_kw("PARTITIONS") {
             // Obsolete modifiers that have no effect.
+            self.record_respelling(start, "");
         }
         if self.is_kw("FORMAT") && self.peek().kind == Tok::Eq {
             self.bump();

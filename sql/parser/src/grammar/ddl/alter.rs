@@ -357,7 +357,13 @@ impl Parser<'_> {
         }
         if self.eat_kw("INDEX") {
             let if_exists = self.eat_kws(&["IF", "EXISTS"]);
-            let name = if self.eat_kw("PRIMARY") { "PRIMARY".into() } else { self.ident()? };
+            let start = self.tok.start;
+            let name = if self.eat_kw("PRIMARY") {
+                self.record_respelling(start, "`PRIMARY`");
+                "PRIMARY".into()
+            } else {
+                self.ident()?
+            };
             self.expect_kw("ON")?;
             let table = self.object_name()?;
             let algorithm_and_lock = self.algorithm_and_lock()?;

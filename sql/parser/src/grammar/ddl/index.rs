@@ -106,7 +106,12 @@ impl Parser<'_> {
         if self.is_kw("NONCLUSTERED") {
             return self.unsupported("NONCLUSTERED keys");
         }
-        Ok(self.eat_kw("CLUSTERED"))
+        let start = self.tok.start;
+        let is_given = self.eat_kw("CLUSTERED");
+        if is_given {
+            self.record_respelling(start, "");
+        }
+        Ok(is_given)
     }
 
     /// Parses an option of a VECTOR index, if one follows. MariaDB prints its name and value in quotes.

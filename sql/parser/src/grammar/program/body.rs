@@ -93,14 +93,16 @@ impl Parser<'_> {
     fn execution(&mut self, rule: impl FnOnce(&mut Self) -> Result<Statement>) -> Result<Operation> {
         let start = self.tok.start;
         let fragment = self.fragment(rule)?;
+        let options = self.options;
         let builder = self.builder();
-        let statement = &builder.program.fragments[fragment].statement;
+        let Fragment { statement, text, .. } = &builder.program.fragments[fragment];
         statement.check_allowed_in(builder.kind)?;
-        if statement.is_extension() {
-            self.extension_statements.push(start..self.prev_end);
+        if statement.is_extension() || statement.has_removed_keyword(text.as_bytes(), options) {
+            self.extensions.statements.push(start..self.prev_end);
             // The comment also holds the start of the branch that MySQL takes.
             if self.is(Tok::Semicolon) && self.next_is("ELSE") {
-                self.record_clause_span(Extension::Statement, start..self.peek().end);
+                let end = self.peek().end;
+                self.extensions.clauses.push((Extension::Statement, start..end));
             }
         }
         Ok(Operation::Execute { fragment })
