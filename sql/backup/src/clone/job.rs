@@ -21,7 +21,7 @@ use rutile_cluster::jobs::{
 };
 use rutile_cluster::metadata_lock::{LockOwner, LockSet};
 use rutile_ddl::job::failover::Takeover;
-use rutile_ddl::job::{INTERRUPTIONS_MAX, JobOutcome, is_transient, report};
+use rutile_ddl::job::{INTERRUPTIONS_MAX, JobOutcome, control, is_transient, report};
 use rutile_ddl::job_context::JobHost;
 use rutile_ddl::job_context::ownership::JobOwnership;
 use rutile_ddl::job_context::progress::{ProgressTracker, StopReason};
@@ -375,9 +375,11 @@ impl CloneRunner {
         &self,
         mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<Vec<CatalogChange>> + Send,
     ) -> Result<()> {
-        let changed = self.host.catalog.change_with_job(Some(self.job.id), |schema, ids, record| {
+        let changed = self.host.catalog.change_with_job(Some(self.job.id), |schema, ids, record, request| {
             self.check_owned(record.as_ref())?;
-            decide(schema, ids)
+            let changes = decide(schema, ids)?;
+            control::check_changes(request, &changes, &self.progress)?;
+            Ok(changes)
         });
         changed.await.map(drop)
     }
@@ -430,7 +432,7 @@ impl Clones {
         let catalog = &self.host.catalog;
         let takeover = Takeover::prepare(id, claimant, catalog).await?;
         let mut adopted = None;
-        let claimed = catalog.change_with_job(Some(id), |_, _, record| {
+        let claimed = catalog.change_with_job(Some(id), |_, _, record, _| {
             // The clone may have ended, or another server may have taken it over first.
             let unfinished = record.filter(|record| !record.state.is_finished());
             let claimed = unfinished.and_then(|record| takeover.claim(record).ok());

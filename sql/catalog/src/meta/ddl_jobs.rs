@@ -94,6 +94,14 @@ impl Meta<'_> {
         })
     }
 
+    /// Reads a job's control request.
+    pub fn control_request(&self, id: JobId) -> BoxFuture<'_, Result<Option<ControlRequest>>> {
+        Box::pin(async move {
+            let key = id_key(CONTROL_REQUEST_PREFIX, &[id.0]);
+            self.view.get(&key).await?.map(|value| decode(&key, &value)).transpose()
+        })
+    }
+
     /// Writes a job's progress.
     pub fn put_progress(&self, id: JobId, progress: &JobProgress) -> Result<()> {
         Ok(self.txn.put(id_key(PROGRESS_PREFIX, &[id.0]), encode(progress)?)?)

@@ -44,7 +44,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::NameCase;
 use rutile_proto::ids::Timestamp;
 use rutile_schema::model::binding::Bindings;
-use rutile_schema::model::job::{DdlJob, JobId};
+use rutile_schema::model::job::{ControlRequest, DdlJob, JobId};
 use rutile_schema::model::variables::StoredVariables;
 use rutile_schema::model::{
     CatalogChange, InfoSchema, TableAccess, TableChange, TableId, TableInfo, TableKey,
@@ -104,8 +104,15 @@ impl IdAllocator {
 
 type VariablesObserver = Box<dyn Fn(&Arc<StoredVariables>) + Send + Sync>;
 
-type Decide<'a> =
-    &'a mut (dyn FnMut(&InfoSchema, &mut IdAllocator, Option<DdlJob>) -> Result<Vec<CatalogChange>> + Send);
+type Decide<'a> = &'a mut (
+            dyn FnMut(
+    &InfoSchema,
+    &mut IdAllocator,
+    Option<DdlJob>,
+    Option<ControlRequest>,
+) -> Result<Vec<CatalogChange>>
+                + Send
+        );
 
 /// One SQL server's view of the catalog.
 pub struct Catalog {
@@ -466,11 +473,12 @@ impl Catalog {
         &self,
         mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<Vec<CatalogChange>> + Send,
     ) -> Result<Arc<InfoSchema>> {
-        self.change_with_job(None, |schema, ids, _| decide(schema, ids)).await
+        self.change_with_job(None, |schema, ids, _, _| decide(schema, ids)).await
     }
 
     /// Like [`Catalog::change`], but also passes `decide` the record of `job`, which cannot change before the
-    /// commit.
+    /// commit, and its control request. A request to cancel the job writes its record too, so a change that
+    /// writes the record cannot miss such a request.
     ///
     /// # Errors
     ///
@@ -478,7 +486,13 @@ impl Catalog {
     pub async fn change_with_job(
         &self,
         job: Option<JobId>,
-        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator, Option<DdlJob>) -> Result<Vec<CatalogChange>> + Send,
+        mut decide: impl FnMut(
+            &InfoSchema,
+            &mut IdAllocator,
+            Option<DdlJob>,
+            Option<ControlRequest>,
+        ) -> Result<Vec<CatalogChange>>
+        + Send,
     ) -> Result<Arc<InfoSchema>> {
         self.commit_change(job, &mut decide).await
     }
@@ -512,12 +526,12 @@ impl Catalog {
                     continue;
                 }
                 let mut ids = IdAllocator { last: first_id };
-                let record = match job {
-                    Some(id) => meta.job(id).await?,
-                    None => None,
+                let (record, request) = match job {
+                    Some(id) => try_join(meta.job(id), meta.control_request(id)).await?,
+                    None => (None, None),
                 };
                 let has_reserved_room = record.as_ref().is_some_and(|job| job.work.is_some());
-                let changes = match decide(&schema, &mut ids, record) {
+                let changes = match decide(&schema, &mut ids, record, request) {
                     Ok(changes) => changes,
                     Err(error) => {
                         txn.rollback().await?;

@@ -15,7 +15,7 @@ use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{AlterAction, AlterTable, CreateIndex, DropIndex, ObjectName, TableConstraint};
-use rutile_schema::model::job::{DdlAlgorithm, DdlJob};
+use rutile_schema::model::job::{ControlRequest, DdlAlgorithm, DdlJob};
 use rutile_schema::model::lock::{LockMode, LockRequest};
 use rutile_schema::model::{InfoSchema, TableInfo, TableKind};
 
@@ -206,8 +206,11 @@ async fn start_job(
         }
         queue.unless_cancelled(lock.acquire(&requests, ctx.lock_wait())).await?;
         let mut started = None;
-        let change = catalog.change(|schema, ids| {
+        let change = catalog.change_with_job(queue.job().map(|job| job.id), |schema, ids, _, request| {
             started = None;
+            if request == Some(ControlRequest::Cancel) {
+                return Err(Error::CancelledDdlJob);
+            }
             let table = base_table(schema, database, name, ctx)?;
             // Another change may have started before the lock was granted.
             if table.change.is_some() {

@@ -105,7 +105,7 @@ async fn resume(table: TableId, change: TableChange, host: JobHost, claimant: Cl
     let catalog = &host.catalog;
     let takeover = Takeover::prepare(id, claimant, catalog).await?;
     let mut adopted = None;
-    let changed = catalog.change_with_job(Some(id), |schema, _, record| {
+    let changed = catalog.change_with_job(Some(id), |schema, _, record, _| {
         let (database, current) = schema.table_by_id(table).ok_or(Error::SchemaChanged)?;
         let current_change =
             current.change.filter(|marker| marker.is_same_change(change)).ok_or(Error::SchemaChanged)?;

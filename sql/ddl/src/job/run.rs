@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::stages::{self, Switch, has_work};
 use super::withdrawals::Withdrawals;
-use super::{ONLINE_REBUILD_ROWS_MIN, locks_for_step, report, step, validate};
+use super::{ONLINE_REBUILD_ROWS_MIN, control, locks_for_step, report, step, validate};
 use crate::alter::{auto_increment, columns};
 use crate::definition::foreign_key;
 use crate::job_context::JobHost;
@@ -649,13 +649,16 @@ impl Runner {
         let mut changed = None;
         self.host
             .catalog
-            .change_with_job(Some(self.job.id), |schema, ids, record| {
+            .change_with_job(Some(self.job.id), |schema, ids, record, request| {
                 if !record.is_some_and(|record| self.matches(&record)) {
                     return Err(Error::SchemaChanged);
                 }
                 let (job, mut changes) = decide(schema, ids)?;
                 if !changes.iter().any(|change| matches!(change, CatalogChange::PutJob(_))) {
                     changes.push(CatalogChange::PutJob(Arc::new(job.clone())));
+                }
+                if !control::is_past_cancelling(&self.job) {
+                    control::check_changes(request, &changes, &self.progress)?;
                 }
                 changed = Some(job);
                 Ok(changes)

@@ -47,23 +47,28 @@ async fn remote_transaction_blocks_ddl_only_on_its_tables() -> Result<()> {
     db.stop()
 }
 
-/// The cancel request is written while the job can still be rolled back, but is seen only after it no longer
-/// can.
+/// The job can reach its point of no return before its owner next polls for requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn job_finishes_when_cancelled_too_late() -> Result<()> {
+async fn job_that_accepts_cancellation_is_rolled_back() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = create_two_tables(&db).await?;
-    let mut before = begin(&db, USE).await?;
-    let change = spawn_ddl(&db, "ALTER TABLE s.t DROP INDEX k").await?;
-    let job = wait_for_running_job(&mut conn).await?;
-    let mut later = begin(&db, USE).await?;
-    before.query_drop(format!("ADMIN CANCEL DDL JOBS {}; COMMIT", job.id)).await?;
-    // Keep the job blocked while its owner polls for requests. An ignored request has no visible effect.
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    later.query_drop("COMMIT").await?;
-    match tokio::time::timeout(TIMEOUT, change).await.context("the job did not finish")?? {
-        Err(mysql_async::Error::Server(error)) if error.code == 8214 => {}
-        done => done?,
+    let before: Option<(String, String)> = conn.query_first("SHOW CREATE TABLE s.t").await?;
+    for statement in [
+        "ALTER TABLE s.t DROP INDEX k",
+        "ALTER TABLE s.t ADD INDEX a (k, id)",
+        "ALTER TABLE s.t MODIFY k CHAR(3)",
+    ] {
+        let mut holder = begin(&db, USE).await?;
+        let change = spawn_ddl(&db, statement).await?;
+        let job = wait_for_running_job(&mut conn).await?;
+        conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await?;
+        holder.query_drop("COMMIT").await?;
+        let result = change.await?;
+        ensure!(
+            matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 8214),
+            "{statement}: {result:?}"
+        );
+        ensure!(conn.query_first("SHOW CREATE TABLE s.t").await? == before, "{statement}");
     }
     conn.query_drop("ADMIN CHECK TABLE s.t").await?;
     db.stop()
