@@ -5,7 +5,6 @@
 //! rechecked on every request.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use rutile_cluster::records;
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
 use rutile_net::client_certificate::TlsSession;
+use rutile_net::rebinding::Rebinding;
 use rutile_net::{RemoteAddr, tls};
 use tokio::sync::Semaphore;
 
@@ -174,7 +174,7 @@ pub async fn log_out(console: &Console, user: &ConsoleUser) -> Result<()> {
     records::update(&console.instance.client, ENDED_SESSIONS_KEY, change).await
 }
 
-/// Checks the credentials and returns a new session. `site` is the host name that the browser addressed.
+/// Checks the credentials and returns a new session.
 ///
 /// # Errors
 ///
@@ -184,13 +184,14 @@ pub async fn log_in(
     console: &Console,
     caller: RemoteAddr,
     tls_session: Option<&TlsSession>,
-    site: &str,
+    rebinding: Rebinding,
     user: &str,
     input_password: String,
 ) -> Result<String> {
     let host = client_host(caller);
     let session = async {
-        let (account, _) = check_account(console, &host, tls_session, site, user, input_password).await?;
+        let (account, _) =
+            check_account(console, &host, tls_session, rebinding, user, input_password).await?;
         let claim =
             format!("{}.{}.{:x}", hex::encode(user), now_ms() / 1000 + SESSION_TTL_S, rand::random::<u64>());
         let signature = hmac::sign(secret(console).await?, &signed_payload(&claim, &account));
@@ -217,12 +218,12 @@ pub async fn check_request(
     console: &Console,
     caller: RemoteAddr,
     tls_session: Option<&TlsSession>,
-    site: &str,
+    rebinding: Rebinding,
     user: &str,
     input_password: String,
 ) -> Result<SecurityContext> {
     let host = client_host(caller);
-    let checked = check_account(console, &host, tls_session, site, user, input_password).await;
+    let checked = check_account(console, &host, tls_session, rebinding, user, input_password).await;
     audited(console, user, &host, checked.map(|(_, access)| access)).await
 }
 
@@ -231,7 +232,7 @@ async fn check_account(
     console: &Console,
     host: &str,
     tls_session: Option<&TlsSession>,
-    site: &str,
+    rebinding: Rebinding,
     user: &str,
     input_password: String,
 ) -> Result<(Arc<Account>, SecurityContext)> {
@@ -240,11 +241,9 @@ async fn check_account(
         host: host.to_owned(),
         using_password: if input_password.is_empty() { "NO" } else { "YES" },
     };
-    // Guard against DNS rebinding: an empty password is accepted only if the server was addressed by IP or as
-    // localhost.
-    let is_direct = site == "localhost" || site.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    // A web page needs no secret to log in to an account without a password.
     let login_account = find_login_account(console, user, host, tls_session)
-        .filter(|_| is_direct || !input_password.is_empty());
+        .filter(|_| rebinding == Rebinding::Excluded || !input_password.is_empty());
     let is_verified =
         verify_password(login_account.as_ref().map(|(account, _)| Arc::clone(account)), input_password).await;
     let Some((account, access)) = login_account else { return Err(denied) };

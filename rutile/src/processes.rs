@@ -8,6 +8,7 @@ use rutile_base::signals::StopSignals;
 use rutile_client::Client;
 use rutile_kv_raftstore::pd_client::{GrpcPdClient, PdClient};
 use rutile_kv_server::node::{Failure, StoreNode};
+use rutile_net::rebinding;
 use rutile_proto::ids::Timestamp;
 
 use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
@@ -44,6 +45,7 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
     resources.start_tracing()?;
     // `sql_host` needs no certificate, because the MySQL port has its own accounts and TLS.
     security::init_server_tls(&args.common, &[&join_host_port(&config.host, config.sql_port)])?;
+    rebinding::add_own_names(&[&config.host]);
     let mut signals = StopSignals::install()?;
     // An ephemeral playground would come back empty.
     let can_restart = !config.ephemeral;
@@ -82,6 +84,7 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
         &args.common,
         &[&config.client_addr, if config.is_multi_member() { &config.peer_addr } else { "" }],
     )?;
+    rebinding::add_own_names(&[&config.client_addr, &config.advertise_client_addr]);
     prepare_dir(&config.data_dir)?;
     let port = Port::claim(&config.client_addr, "placement driver", "--client-addr")?;
     let peer_port = if config.is_multi_member() {
@@ -128,6 +131,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     resources.start_tracing()?;
     let mut signals = StopSignals::install()?;
     security::init_server_tls(&args.common, &[&config.addr, &config.status_addr])?;
+    rebinding::add_own_names(&[&config.addr, &config.advertise_addr, &config.status_addr]);
     prepare_dir(&config.data_dir)?;
     let port = Port::claim(&config.addr, "store", "--addr")?;
     let status = match config.status_addr.as_str() {
@@ -225,7 +229,8 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     }
     let status_addr = status.peer_address()?;
     let advertised = || advertised_status_addr(args.status_addr.as_deref(), status_addr, &endpoints);
-    config.advertise_status_addr.get_or_insert_with(advertised);
+    let advertised = config.advertise_status_addr.get_or_insert_with(advertised);
+    rebinding::add_own_names(&[args.status_addr.as_deref().unwrap_or_default(), advertised.as_str()]);
     let start = SqlServer::start(config, client.clone(), port.listen()?, status, Arc::new(String::new));
     let Some(server) = waiting::for_pd_leader(&client, start).await? else { return Ok(()) };
     if let Some(password) = server.sql.root_password() {

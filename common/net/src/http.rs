@@ -9,9 +9,11 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 
 use crate::dial::{connect, root_cause, strip_scheme};
+use crate::serve::NOT_TLS_MESSAGE;
 
 /// The time for which [`call`] waits for a response.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
+const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// Failure of an HTTP call.
@@ -66,6 +68,16 @@ pub fn download<'a>(
     path: &'a str,
 ) -> BoxFuture<'a, Result<Vec<u8>, Error>> {
     Box::pin(send(timeout, address, "GET", path, None))
+}
+
+/// Returns whether the server at `address` refuses this process because the process does not use TLS. A gRPC
+/// client sees only a broken connection in that case.
+pub async fn is_refused_without_tls(address: &str) -> bool {
+    if crate::tls::is_enabled() {
+        return false;
+    }
+    let response = call_within(TLS_PROBE_TIMEOUT, address, "GET", "/status", None).await;
+    matches!(response, Err(Error::Rejected(message)) if message == NOT_TLS_MESSAGE)
 }
 
 fn decode(body: &[u8]) -> Value {

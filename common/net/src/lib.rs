@@ -11,6 +11,7 @@ pub mod diagnostics;
 mod dial;
 pub mod http;
 pub mod logins;
+pub mod rebinding;
 pub mod relay;
 pub mod release;
 mod rotation;

@@ -32,6 +32,7 @@ use tower::ServiceExt;
 use crate::client_certificate::TlsSession;
 use crate::descriptors;
 use crate::dial::Stream;
+use crate::rebinding::Rebinding;
 use crate::tls::{self, CertRole, ClientAuth};
 
 /// Time allowed for in-flight requests when a connection is shut down. It is bounded because streams never
@@ -45,10 +46,13 @@ const PING_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 50 } else {
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(300);
 /// First byte of a TLS handshake record.
 const TLS_HANDSHAKE_BYTE: u8 = 22;
-const NOT_TLS_RESPONSE: &[u8] =
-    b"HTTP/1.0 400 Bad Request\r\n\r\nthis port requires TLS: pass --certs to rutile, or use https://\n";
+/// The answer of a port with TLS to a request without it. Clients recognize it, so it must not change.
+pub(crate) const NOT_TLS_MESSAGE: &str = "this port requires TLS: pass --certs to rutile, or use https://";
+const UNKNOWN_HOST_MESSAGE: &str = "this request may come from a web page, and names an unknown host; use the \
+                                    server's IP address, localhost, or the name that it advertises\n";
 
-/// Access policy of a port. It applies only if TLS is enabled.
+/// Access policy of a port. Without TLS, every caller counts as a node, except that a request that may result
+/// from [DNS rebinding](crate::rebinding) gets only the paths that require no role.
 #[derive(Clone, Copy)]
 pub struct AccessPolicy {
     /// Whether clients must present a certificate.
@@ -120,7 +124,7 @@ impl Drop for Admission {
 
 /// Serves until `stop` completes. Dropping the future closes all connections immediately.
 /// `on_connection_count` is called with the number of open connections. Each request carries the caller's
-/// [`RemoteAddr`] and [`CertRole`] as extensions, and with [`ClientAuth::Deferred`] an
+/// [`RemoteAddr`] and [`CertRole`] as extensions, and with [`ClientAuth::Deferred`] also a [`Rebinding`] and an
 /// `Option<Arc<TlsSession>>`.
 pub async fn serve(
     listener: TcpListener,
@@ -205,7 +209,8 @@ async fn handshake(
     if first != [TLS_HANDSHAKE_BYTE] {
         // Read the request first; unread data would reset the connection before the response arrives.
         stream.read_buf(&mut Vec::with_capacity(8192)).await?;
-        stream.write_all(NOT_TLS_RESPONSE).await?;
+        let response = format!("HTTP/1.0 400 Bad Request\r\n\r\n{NOT_TLS_MESSAGE}\n");
+        stream.write_all(response.as_bytes()).await?;
         return Err(std::io::Error::other("no TLS"));
     }
     let stream =
@@ -242,19 +247,24 @@ fn serve_connection(
                 Err(_) => return,
             };
         let is_for_browsers = policy.client_auth == ClientAuth::Deferred;
+        let has_tls = tls::is_enabled();
         let first_request = std::sync::Once::new();
         let service = service_fn(move |mut request: Request<Incoming>| {
             first_request.call_once(|| admission.promote(role > CertRole::Anonymous && !is_for_browsers));
             let router = router.clone();
             let required = (policy.required_role)(request.uri().path());
+            let rebinding = Rebinding::of(&request, has_tls);
             request.extensions_mut().insert(RemoteAddr(from));
             request.extensions_mut().insert(role);
             if is_for_browsers {
+                request.extensions_mut().insert(rebinding);
                 request.extensions_mut().insert(session.clone());
             }
             async move {
                 if role < required {
                     Ok(denied_response(&request, role, required))
+                } else if rebinding == Rebinding::Possible && !has_tls && required > CertRole::Anonymous {
+                    Ok((StatusCode::FORBIDDEN, UNKNOWN_HOST_MESSAGE).into_response())
                 } else if !is_for_browsers && request.headers().contains_key(header::ORIGIN) {
                     // Without certificates, any web page that an administrator opens could otherwise post to
                     // this port.

@@ -17,8 +17,7 @@ use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, FromRequestParts, Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
@@ -31,6 +30,7 @@ use rutile_history::keys;
 use rutile_history::metrics::{HistorySample, PERIODS, Period};
 use rutile_net::RemoteAddr;
 use rutile_net::client_certificate::TlsSession;
+use rutile_net::rebinding::{self, Rebinding};
 use rutile_schema::model::InfoSchema;
 use serde::Deserialize;
 
@@ -94,11 +94,6 @@ pub fn router(console: Arc<Console>) -> Router {
         .with_state(console)
 }
 
-/// Returns the authority that the browser addressed.
-fn site(uri: &Uri, headers: &HeaderMap) -> Option<Authority> {
-    uri.authority().cloned().or_else(|| headers.get(header::HOST)?.to_str().ok()?.parse().ok())
-}
-
 /// Middleware that rejects cross-site form posts (CSRF) and forbids framing and caching.
 async fn guard(request: Request, next: Next) -> Response {
     let headers = request.headers();
@@ -106,7 +101,7 @@ async fn guard(request: Request, next: Next) -> Response {
     let is_same_origin = match header_value("sec-fetch-site") {
         Some(from) => from == "same-origin",
         None => header_value("origin").is_none_or(|origin| {
-            site(request.uri(), request.headers())
+            rebinding::authority(request.uri(), request.headers())
                 .is_some_and(|site| site == rutile_net::strip_scheme(origin))
         }),
     };
@@ -419,16 +414,14 @@ async fn log_in(
     State(console): State<Arc<Console>>,
     Extension(caller): Extension<RemoteAddr>,
     Extension(tls_session): Extension<Option<Arc<TlsSession>>>,
-    uri: Uri,
-    headers: HeaderMap,
+    Extension(rebinding): Extension<Rebinding>,
     Form(credentials): Form<Credentials>,
 ) -> Response {
-    let site = site(&uri, &headers);
     match login::log_in(
         &console,
         caller,
         tls_session.as_deref(),
-        site.as_ref().map_or("", Authority::host),
+        rebinding,
         &credentials.user,
         credentials.password,
     )

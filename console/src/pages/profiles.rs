@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::uri::Authority;
 use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -15,11 +14,12 @@ use maud::{Html, html};
 use rutile_auth::{GlobalPrivilege, SecurityContext};
 use rutile_error::{Error, Result};
 use rutile_net::client_certificate::TlsSession;
+use rutile_net::rebinding::Rebinding;
 use rutile_net::{CertRole, RemoteAddr, tls};
 use rutile_profile::{Kind, Profile, cpu, heap};
 use serde::Deserialize;
 
-use super::{PageRequest, site, table};
+use super::{PageRequest, table};
 use crate::flame_graph::FlameGraph;
 use crate::{Console, login, units};
 
@@ -39,6 +39,7 @@ pub async fn require_administrator(
     State(console): State<Arc<Console>>,
     Extension(caller): Extension<RemoteAddr>,
     Extension(tls_session): Extension<Option<Arc<TlsSession>>>,
+    Extension(rebinding): Extension<Rebinding>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -48,9 +49,7 @@ pub async fn require_administrator(
     }
     let headers = request.headers();
     let checked = if let Some((user, password)) = login::basic_credentials(headers) {
-        let site = site(request.uri(), headers);
-        let site = site.as_ref().map_or("", Authority::host);
-        let access = login::check_request(&console, caller, tls_session, site, &user, password).await;
+        let access = login::check_request(&console, caller, tls_session, rebinding, &user, password).await;
         Some(access.and_then(|access| check_administrator(&access)))
     } else {
         let user = login::authenticate(&console, caller, tls_session, headers).await;

@@ -59,6 +59,11 @@ pub async fn run(args: &StartArgs) -> Result<()> {
     let addresses = NodeAddresses::resolve(&config)?;
     security::init_server_tls(&args.common, &[&join_host_port(&addresses.host, config.pd_port)])?;
     security::check_advertised_host(&addresses.advertised_host)?;
+    rutile_net::rebinding::add_own_names(&[
+        &addresses.host,
+        &addresses.advertised_host,
+        &addresses.listed_as,
+    ]);
     let mut signals = StopSignals::install()?;
     let Some(node) = Node::start(&config, &addresses, &mut signals).await? else { return Ok(()) };
     node.serve(signals).await

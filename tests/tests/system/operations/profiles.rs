@@ -80,7 +80,7 @@ fn only_accounts_of_administrators_get_profiles() -> Result<()> {
             ("", "401"),
             ("-u admin:wrong", "401"),
             ("-u locked:l", "401"),
-            ("-u root: -H 'Host: rebound.example'", "401"),
+            ("-u root: -H 'Host: rebound.example' -H 'Accept-Encoding: gzip, deflate'", "401"),
             ("-u watcher:w", "403"),
             ("-b watcher.jar", "403"),
             ("-u admin:a:b", "200"),

@@ -37,6 +37,31 @@ fn external_address_requires_certificates() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn web_page_gets_nothing_by_dns_rebinding() -> Result<()> {
+    const BROWSER: &str = "-H 'Accept-Encoding: gzip, deflate'";
+    let playground = Playground::start()?;
+    let Ports { pd, kv, status, .. } = playground.ports;
+    let shell = Shell::new()?;
+    let expect = |options: &str, host: &str, port: u16, path: &str, expected: &str| {
+        let request = format!("{options} -H 'Host: {host}:{port}' http://127.0.0.1:{port}{path}");
+        let code = shell.run(&format!("curl -sS -m 120 -o /dev/null -w '%{{http_code}}' {request}"))?;
+        ensure!(code == expected, "{code} for {request}");
+        Ok(())
+    };
+    for (port, path) in [(pd, "/pd/api/v1/regions"), (kv, "/vitals")] {
+        expect(BROWSER, "rebound.example", port, path, "403")?;
+        expect(BROWSER, "localhost", port, path, "200")?;
+        expect("", "alias.example", port, path, "200")?;
+    }
+    for port in [pd, status] {
+        expect(BROWSER, "alias.example", port, "/metrics", "200")?;
+    }
+    let login = format!("{BROWSER} -d user=root");
+    expect(&login, "rebound.example", status, "/login", "401")?;
+    expect(&login, "localhost", status, "/login", "303")
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_roles_limit_access() -> Result<()> {
     let cluster = TlsCluster::start(1)?;
@@ -147,6 +172,11 @@ fn invalid_certificates_are_rejected_and_renewed_ones_reloaded() -> Result<()> {
         shell.run(&format!("rutile ctl --certs foreign --pd {} tso", cluster.pd_endpoints)),
         "UnknownIssuer",
     )?;
+    for command in ["doctor", "ctl stores", "bug-report"] {
+        let printed = shell.run(&format!("! rutile {command} --pd {} 2>&1", cluster.pd_endpoints))?;
+        expect_contains(&printed, "requires certificates; pass --certs")?;
+        ensure!(!printed.contains("PROBLEM"), "{printed}");
+    }
     let by_name = format!("rutile ctl --certs admin --pd localhost:{} tso", cluster.pd[0].port);
     expect_failure(shell.run(&by_name), "not valid for name")?;
 
