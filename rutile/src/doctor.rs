@@ -23,11 +23,15 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
     let client = match Client::connect(&args.pd).await {
         Ok(client) => client,
         Err(error) => {
+            let error = Error::pd_unreachable(&args.pd, error.to_string()).await;
+            if matches!(error, Error::CertificatesRequired { .. }) {
+                return Err(error);
+            }
             // The members that were not asked may well have a quorum.
             let message = format!("PD does not answer at {}", args.pd.join(", "));
             let advice = "Give --pd the addresses of the other nodes too. Start the processes that are down.";
             print(&checks::UNREACHABLE.finding(Severity::Problem, message).with_advice(advice));
-            return Err(Error::pd_unreachable(&args.pd, error.to_string()));
+            return Err(error);
         }
     };
     let verified = if options.verify { damage::verify(&client, None, Format::Tabs).await } else { Ok(()) };

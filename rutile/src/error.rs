@@ -58,6 +58,14 @@ pub enum Error {
         /// The last failure.
         reason: String,
     },
+    /// The cluster uses TLS, and the command has no certificate.
+    #[error(
+        "the cluster at {endpoints} requires certificates; pass --certs with a directory from `rutile cert admin`, or set RUTILE_CERTS"
+    )]
+    CertificatesRequired {
+        /// The endpoints that were tried.
+        endpoints: String,
+    },
     /// Another process of the cluster runs an incompatible release.
     #[error(transparent)]
     Incompatible(#[from] rutile_proto::release::IncompatibleRelease),
@@ -94,9 +102,14 @@ impl From<mysql_async::Error> for Error {
 }
 
 impl Error {
-    /// Describes a failure to connect to PD at `endpoints`.
-    pub(crate) fn pd_unreachable(endpoints: &[String], reason: String) -> Error {
+    /// Describes a failure to connect to PD at `endpoints`, after asking them whether they require TLS.
+    pub(crate) async fn pd_unreachable(endpoints: &[String], reason: String) -> Error {
+        let probes = endpoints.iter().map(|endpoint| rutile_net::http::is_refused_without_tls(endpoint));
+        let requires_tls = futures::future::join_all(probes).await.contains(&true);
         let endpoints = endpoints.join(",");
+        if requires_tls {
+            return Error::CertificatesRequired { endpoints };
+        }
         // A node that waits for a cluster does not serve PD's gRPC service.
         if reason.contains("HTTP status code 404") {
             return Error::Ctl(format!(

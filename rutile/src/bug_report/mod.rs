@@ -116,7 +116,7 @@ async fn find_pd(endpoints: &[String]) -> Result<(String, Value)> {
             Err(error) => reason = error.to_string(),
         }
     }
-    Err(Error::pd_unreachable(endpoints, reason))
+    Err(Error::pd_unreachable(endpoints, reason).await)
 }
 
 async fn ask(contact: &Contact, peers: Option<&Peers>) -> std::result::Result<Diagnostics, String> {
@@ -149,7 +149,7 @@ fn lines(lines: &[String]) -> String {
 struct Report {
     /// The path and the contents of each file.
     files: Vec<(String, Vec<u8>)>,
-    /// What could not be collected, and why.
+    /// The items that could not be collected, each with the reason.
     gaps: Vec<String>,
     /// The processes that have been collected.
     process_ids: HashSet<u64>,

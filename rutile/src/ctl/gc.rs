@@ -10,8 +10,10 @@ use crate::error::{Error, Result};
 
 /// Prints the safe point, and then its holders from the oldest.
 pub(super) async fn show(endpoints: &[String], format: Format) -> Result<()> {
-    let client = Client::connect(endpoints).await;
-    let client = client.map_err(|error| Error::pd_unreachable(endpoints, error.to_string()))?;
+    let client = match Client::connect(endpoints).await {
+        Ok(client) => client,
+        Err(error) => return Err(Error::pd_unreachable(endpoints, error.to_string()).await),
+    };
     client.refresh_release().await.map_err(|error| Error::Ctl(error.to_string()))?;
     // This process only makes calls, so it needs no address.
     let peers = Peers::new(client.clone(), String::new());

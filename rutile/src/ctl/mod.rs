@@ -138,7 +138,7 @@ async fn connect(endpoints: &[String], format: Format) -> Result<Pd> {
             Err(text) => reason = text,
         }
     }
-    Err(Error::pd_unreachable(endpoints, reason))
+    Err(Error::pd_unreachable(endpoints, reason).await)
 }
 
 /// Connects to the PD leader through any member. Falls back to that member, so that members can be listed
