@@ -1,11 +1,13 @@
 //! Port reservation. Ports are bound before anything starts, so that a conflict is reported immediately.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 use tokio::net::{TcpListener, TcpSocket};
 
 use crate::error::{Error, Result};
 
+/// The port of a PD address that names none.
+pub const DEFAULT_PD_PORT: u16 = 2379;
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 4096;
 
@@ -102,6 +104,19 @@ pub fn join_host_port(host: &str, port: u16) -> String {
     } else {
         format!("{host}:{port}")
     }
+}
+
+/// Splits `HOST[:PORT]` into its host, without brackets, and its port. Returns `None` if it is malformed.
+#[must_use]
+pub fn split_host_port(address: &str, default_port: u16) -> Option<(&str, u16)> {
+    let (host, port) = match address.rsplit_once(':') {
+        Some((host, port)) if address.parse::<Ipv6Addr>().is_err() && !address.ends_with(']') => {
+            (host, port.parse::<u16>().ok().filter(|port| *port != 0)?)
+        }
+        _ => (address, default_port),
+    };
+    let host = host.trim_matches(['[', ']']);
+    (!host.is_empty() && !host.contains(['/', ' '])).then_some((host, port))
 }
 
 /// Resolves `host:port` to its first address.

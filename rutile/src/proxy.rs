@@ -1,6 +1,5 @@
 //! `rutile proxy`: see [`rutile_proxy`].
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use rutile_base::signals::StopSignals;
@@ -10,7 +9,7 @@ use rutile_proxy::{Config, Proxy, status};
 
 use crate::cli::ProxyArgs;
 use crate::error::{Error, Result};
-use crate::ports::{Port, join_host_port};
+use crate::ports::{Port, join_host_port, split_host_port};
 use crate::{logging, security};
 
 const DEFAULT_SQL_PORT: u16 = 4000;
@@ -64,15 +63,9 @@ pub async fn run(args: &ProxyArgs) -> Result<()> {
 
 /// Adds the default port to `HOST[:PORT]`.
 fn with_port(node: &str) -> Result<String> {
-    let host = node.trim_matches(['[', ']']);
-    if host.parse::<IpAddr>().is_ok() || (!host.is_empty() && !host.contains(':')) {
-        return Ok(join_host_port(host, DEFAULT_SQL_PORT));
-    }
-    match node.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok() => {
-            Ok(node.to_owned())
-        }
-        _ => Err(Error::Config(format!("--nodes: \"{node}\" is not of the form HOST or HOST:PORT"))),
+    match split_host_port(node, DEFAULT_SQL_PORT) {
+        Some((host, port)) => Ok(join_host_port(host, port)),
+        None => Err(Error::Config(format!("--nodes: \"{node}\" is not of the form HOST or HOST:PORT"))),
     }
 }
 

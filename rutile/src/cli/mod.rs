@@ -2,6 +2,7 @@
 
 mod operate;
 mod profile;
+mod subcommands;
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -16,10 +17,22 @@ use rutile_proto::release::Release;
 
 pub use self::operate::*;
 use crate::error::{Error, Result};
+use crate::ports::{DEFAULT_PD_PORT, join_host_port, split_host_port};
 
 fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| Release::current().to_string());
     VERSION.as_str()
+}
+
+/// Parses an entry of `--pd`, and adds the default port if it has none.
+fn pd_address(entry: &str) -> std::result::Result<String, &'static str> {
+    let address = rutile_net::strip_scheme(entry.trim());
+    // A list that a script has joined may end in a comma.
+    if address.is_empty() {
+        return Ok(String::new());
+    }
+    let (host, port) = split_host_port(address, DEFAULT_PD_PORT).ok_or("expected HOST or HOST:PORT")?;
+    Ok(join_host_port(host, port))
 }
 
 /// A MySQL-compatible distributed SQL database. Runs the playground if no command is given.
@@ -317,7 +330,7 @@ pub struct KvArgs {
     #[arg(long, value_name = "HOST:PORT")]
     pub status_addr: Option<String>,
     /// Placement driver endpoints [default: 127.0.0.1:2379].
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', value_parser = pd_address)]
     pub pd: Vec<String>,
     /// Location labels of the store, such as zone=z1,host=h1.
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',')]
@@ -340,7 +353,7 @@ pub struct SqlArgs {
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise_status_addr: Option<String>,
     /// Placement driver endpoints [default: 127.0.0.1:2379].
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', value_parser = pd_address)]
     pub pd: Vec<String>,
     /// File with the root password, used if root has none yet. Defaults to RUTILE_ROOT_PASSWORD.
     #[arg(long, value_name = "FILE")]

@@ -14,8 +14,9 @@ pub struct ClusterArgs {
         long,
         global = true,
         default_value = "127.0.0.1:2379",
-        value_name = "HOST:PORT,…",
-        value_delimiter = ','
+        value_name = "HOST[:PORT],…",
+        value_delimiter = ',',
+        value_parser = super::pd_address
     )]
     pub pd: Vec<String>,
     /// Directory with a node or admin certificate. Defaults to RUTILE_CERTS.

@@ -21,7 +21,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 use serde::Deserialize;
 
-use super::Cli;
+use super::{Cli, subcommands};
 
 /// The id and the name of the flag.
 const FLAG: &str = "profile";
@@ -100,8 +100,9 @@ pub(super) fn add_flag(command: Command) -> Command {
 }
 
 /// Parses a command line, including the program's name.
-pub(super) fn parse(args: Vec<OsString>, environment: Environment) -> Result<Cli, clap::Error> {
+pub(super) fn parse(mut args: Vec<OsString>, environment: Environment) -> Result<Cli, clap::Error> {
     let mut root = Cli::definitions();
+    subcommands::move_before_options(&root, &mut args);
     let mut matches = root.try_get_matches_from_mut(&args)?;
     // Parsing has copied the global flags to the subcommands that it has entered.
     let mut command = &root;
@@ -270,6 +271,33 @@ mod tests {
         check("RUTILE_SERVER=p:4 rutile restore u --profile prod", r#"server: "p:4""#);
         check("rutile doctor --profile typo", "no profile \"typo\"; its profiles are [bare, prod]");
         check("RUTILE_PROFILE=typo rutile backup verify u", "Verify");
+    }
+
+    #[test]
+    fn pd_address_gets_the_default_port() {
+        check("RUTILE_PD=a,b:1,::1 rutile doctor", r#"pd: ["a:2379", "b:1", "[::1]:2379"]"#);
+        for command in ["ctl stores", "kv", "sql"] {
+            check(&format!("rutile {command} --pd http://a,[::1]"), r#"pd: ["a:2379", "[::1]:2379"]"#);
+        }
+        assert!(parsed_with("[p]\npd = ['a']", "rutile doctor --profile p").contains(r#"pd: ["a:2379"]"#));
+        check("rutile doctor --pd a:port", "expected HOST or HOST:PORT");
+    }
+
+    #[test]
+    fn options_may_precede_their_subcommand() {
+        for command in [
+            "backup --profile prod list u",
+            "backup --profile=prod --password-file list stop u",
+            "--profile prod backup list u",
+            "migrate --profile prod discard",
+        ] {
+            check(&format!("rutile {command}"), r#"server: "p:4", user: "ops""#);
+        }
+        check("rutile backup --user list list u", r#"Some(List { place: "u""#);
+        check("rutile backup --database list u", r#"command: None, place: Some("u")"#);
+        check("rutile backup --continuous list u", "unexpected argument '--continuous'");
+        check("rutile --profile prod ctl stores", r#"pd: ["p:1", "p:2"]"#);
+        check("rutile ctl --pd a:1 stores --pd b:1", r#"pd: ["b:1"]"#);
     }
 
     #[test]

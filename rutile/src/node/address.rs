@@ -4,10 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use crate::config::NodeConfig;
 use crate::error::{Error, Result};
-use crate::ports::{join_host_port, resolve};
-
-/// The port of a `--join` address that names none.
-const DEFAULT_PD_PORT: u16 = 2379;
+use crate::ports::{DEFAULT_PD_PORT, join_host_port, resolve, split_host_port};
 
 /// A node's listen and advertised addresses, and the addresses of the other nodes.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,16 +21,8 @@ pub(super) struct NodeAddresses {
 
 /// Splits a `--join` entry into its host and port.
 fn parse_entry(entry: &str) -> Result<(String, u16)> {
-    let address = rutile_net::strip_scheme(entry.trim());
-    let (host, port) = match address.rsplit_once(':') {
-        Some((host, port)) if address.parse::<Ipv6Addr>().is_err() && !address.ends_with(']') => {
-            (host, port.parse().ok().filter(|port| *port != 0))
-        }
-        _ => (address, Some(DEFAULT_PD_PORT)),
-    };
-    let host = host.trim_matches(['[', ']']);
-    match port.filter(|_| !host.is_empty() && !host.contains(['/', ' '])) {
-        Some(port) => Ok((host.to_owned(), port)),
+    match split_host_port(rutile_net::strip_scheme(entry.trim()), DEFAULT_PD_PORT) {
+        Some((host, port)) => Ok((host.to_owned(), port)),
         None => Err(Error::Config(format!("--join must list HOST or HOST:PORT, not \"{entry}\""))),
     }
 }
