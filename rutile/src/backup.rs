@@ -67,7 +67,16 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
         scope(&args.transfer),
         options(&args.transfer)?
     );
-    run(&RemoteServer::from_args(&args.server)?, &statement, "Backed up").await.map(drop)
+    run(&RemoteServer::from_args(&args.server)?, &statement, "Backed up").await?;
+    if args.continuous || args.every.is_some() {
+        let activity = if args.continuous { "logs every change" } else { "repeats the backup" };
+        // Scripts read the summary from standard output.
+        eprintln!(
+            "The backup continues in the cluster, which {activity} until you run `rutile backup stop` with \
+             the same URL. The statement SHOW BACKUPS shows its state."
+        );
+    }
+    Ok(())
 }
 
 /// Runs `rutile backup list`.

@@ -263,10 +263,11 @@ fn scheduled_and_continuous_backups_look_after_themselves() -> Result<()> {
     }
     run(&format!("BACKUP DATABASE d TO '{log}' CONTINUOUS FULL EVERY 1 SECOND"))?;
     let summary = shell.run(&format!(
-        "rutile backup {local} --database d --incremental --every 1s --retention 2s --server 127.0.0.1:{}",
+        "rutile backup {local} --database d --incremental --every 1s --retention 2s --server 127.0.0.1:{} 2>&1",
         ports.sql
     ))?;
     expect_contains(&summary, "Backed up 1 table as of")?;
+    expect_contains(&summary, "The backup continues in the cluster")?;
     let first = shell.run("ls local/segments | sort | sed -n 1p")?;
     shell.run(
         "mkdir local/data/1 local/data/2; touch local/data/1/0123456789abcdef local/data/2/foreign
