@@ -195,7 +195,45 @@ impl<'a> SstWriter<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
+
+    /// Returns a `TryAgain` error of RocksDB, whose bindings cannot construct one. An ingestion gets it only
+    /// in a race, but a transaction always does if the memtables since its start have been discarded.
+    fn refusal(dir: &Path) -> rocksdb::Error {
+        let mut options = Options::default();
+        options.create_if_missing(true);
+        options.set_max_write_buffer_size_to_maintain(1);
+        let db: rocksdb::OptimisticTransactionDB =
+            rocksdb::OptimisticTransactionDB::open(&options, dir).unwrap();
+        let transaction = db.transaction();
+        transaction.put(b"a", b"").unwrap();
+        for _ in 0..4 {
+            db.put(b"b", b"").unwrap();
+            db.flush().unwrap();
+        }
+        transaction.commit().unwrap_err()
+    }
+
+    #[test]
+    fn only_a_refused_ingestion_is_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let refusal = refusal(dir.path());
+        let failure = rocksdb::DB::list_cf(&Options::default(), dir.path().join("missing")).unwrap_err();
+        // Returns the result and the number of attempts of an ingestion whose first attempts fail.
+        let ingest = |error: &rocksdb::Error, failures: usize| {
+            let attempts = Cell::new(0);
+            let result = repeat_while_refused(|| {
+                attempts.set(attempts.get() + 1);
+                if attempts.get() <= failures { Err(error.clone()) } else { Ok(()) }
+            });
+            (result, attempts.get())
+        };
+        assert_eq!(ingest(&refusal, 2), (Ok(()), 3));
+        assert_eq!(ingest(&refusal, usize::MAX), (Err(refusal.clone()), INGEST_ATTEMPTS_MAX));
+        assert_eq!(ingest(&failure, 2), (Err(failure.clone()), 1));
+    }
 
     #[test]
     fn prefetch_accepts_missing_and_large_files() {
