@@ -4,7 +4,7 @@
 # one node with one region. Each node adds a database and 16 clients, and each table and index has a region of its own.
 #   spread    the clients use all nodes in turn, and the leaders of each database are on several nodes
 #   tenants   the clients of a database use one node, which leads it
-#   BENCH_NODE_COUNTS="3 6"  BENCH_CASE=write_only (or read_write)  BENCH_SECONDS=10
+#   BENCH_NODE_COUNTS="3 6"  BENCH_CASE=write_only (or read_write)  BENCH_SECONDS=20
 #   BENCH_AUTOMATIC=1 starts both from the regions of `spread`, and gives PD a minute to place them
 set -euo pipefail
 # shellcheck source=bench/lib.sh

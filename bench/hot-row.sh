@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Increments one row from many clients, with autocommit and inside a transaction, on the Rutile playground, MariaDB
 # and MySQL. Reports transactions per second and the 99th percentile of the latency, and fails if an increment was lost.
-#   BENCH_SECONDS=4  BENCH_THREADS=64
+#   BENCH_SECONDS=20  BENCH_THREADS=64
 set -euo pipefail
 here=$(dirname "$0")
 # shellcheck source=bench/lib.sh
 source "$here/lib.sh"
-seconds=${BENCH_SECONDS:-4}
+seconds=${BENCH_SECONDS:-20}
 threads=${BENCH_THREADS:-64}
 
 start_builds start_rutile

@@ -139,10 +139,14 @@ start_rutile() { # options…
 }
 
 # start_builds START: calls start_rutile or start_rutile_nodes for each build, and sets rutile_ports. Start the peers afterwards.
+# The result cache is switched off, because the peers have none, and benchmarks repeat their queries more than applications do.
 start_builds() {
   "$1"
   [ -z "${RUTILE_PGO_BIN:-}" ] || bin=$RUTILE_PGO_BIN rutile_name="Rutile (dist)" rutile_prefix=dist- "$1"
   rutile_ports=("${ports[@]}")
+  local port
+  for port in "${rutile_ports[@]}"; do query "$port" 'SET GLOBAL rutile_result_cache = OFF'; done
+  note "Rutile's result cache is off in sysbench, TPC-C, the hot row and the everyday statements, except in rows that name it"
 }
 
 # Galera's state snapshot transfer fails when run as root.

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Measures `rutile proxy` beside HAProxy, in front of a playground: the CPU time of a point select, the cost of a commit
 # and of a hot row, and the memory of an idle connection. Prints medians; the candidates take turns in each round.
-#   BENCH_SECONDS=4  BENCH_ROUNDS=3  BENCH_CONNECTIONS=5000
+#   BENCH_SECONDS=7  BENCH_ROUNDS=3  BENCH_CONNECTIONS=5000
 set -euo pipefail
 here=$(dirname "$0")
 # shellcheck source=bench/lib.sh
 source "$here/lib.sh"
-seconds=${BENCH_SECONDS:-4}
+seconds=${BENCH_SECONDS:-7}
 rounds=${BENCH_ROUNDS:-3}
 connections=${BENCH_CONNECTIONS:-5000}
 ulimit -n "$(ulimit -Hn)"

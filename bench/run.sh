@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs benchmarks, and prints their figures as one Markdown table.
 #
-#   run.sh             the default set, which takes about 12 minutes on two cores
+#   run.sh             the default set, which takes about 80 minutes; BENCH_SECONDS=2 gives a first impression in ten
 #   run.sh NAME...     the named benchmarks
 #   run.sh --publish   copies the table of the last run into docs/benchmarks.md
 #

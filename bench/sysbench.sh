@@ -2,11 +2,11 @@
 # Runs sysbench on the Rutile playground, MariaDB and MySQL, and reports transactions per second. BENCH_NODES=3 compares
 # three `rutile start` nodes with three MariaDB Galera nodes, by default in fewer cases and with 10,000 rows.
 # The cases of BENCH_SPLIT_CASES then run again, with separate regions for the rows and the index of each table.
-#   BENCH_SPLIT_CASES="read_write write_only"  BENCH_SECONDS=4  BENCH_THREADS="1 16"  BENCH_CASES="…"  BENCH_TABLES=4  BENCH_ROWS=100000
+#   BENCH_SPLIT_CASES="read_write write_only"  BENCH_SECONDS=20  BENCH_THREADS="1 16"  BENCH_CASES="…"  BENCH_TABLES=4  BENCH_ROWS=100000
 set -euo pipefail
 # shellcheck source=bench/lib.sh
 source "$(dirname "$0")/lib.sh"
-seconds=${BENCH_SECONDS:-4}
+seconds=${BENCH_SECONDS:-20}
 tables=${BENCH_TABLES:-4}
 nodes=${BENCH_NODES:-1}
 case $nodes in

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Runs TPC-C, as single statements and as stored procedures, on the Rutile playground, MariaDB and MySQL. Reports
 # transactions per second, also with regions for each table, and fails if Rutile violates a consistency condition afterwards.
-#   TPCC_WAREHOUSES=4  BENCH_SECONDS=10  BENCH_THREADS=16  BENCH_CASES="statements procedures"
+#   TPCC_WAREHOUSES=4  BENCH_SECONDS=20  BENCH_THREADS=16  BENCH_CASES="statements procedures"
 set -euo pipefail
 # shellcheck source=bench/lib.sh
 source "$(dirname "$0")/lib.sh"
 here=$(dirname "$0")/tpcc
 warehouses=${TPCC_WAREHOUSES:-4}
-seconds=${BENCH_SECONDS:-10}
+seconds=${BENCH_SECONDS:-20}
 
 tpcc() { sysbench "$here/tpcc.lua" --warehouses="$warehouses" --dir="$work" "$@"; }
 

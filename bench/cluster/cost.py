@@ -23,7 +23,7 @@ def setting(name, default):
 CASE = setting("CASE", "write_only")
 STATEMENTS_PER_TRANSACTION = {"write_only": 6, "read_write": 20}[CASE]
 IS_AUTOMATIC = setting("AUTOMATIC", "0") == "1"
-SECONDS = int(setting("SECONDS", 10))
+SECONDS = int(setting("SECONDS", 20))
 WARMUP_SECONDS = 10
 SCHEDULING_SECONDS = 60
 IDLE_SECONDS = 4

@@ -3,6 +3,9 @@
 The servers take turns, one execution at a time and with the same values. They therefore share the machine's noise,
 keep the same data, and must return the same rows. A shape's time is its median. Each line of the output has the
 arguments of `report` in lib.sh, separated by tabs.
+
+Rutile's result cache is off. A shape that the cache can serve is measured again with it, in a row of its own that is
+left out of the mean.
 """
 
 import argparse
@@ -17,7 +20,8 @@ import MySQLdb
 
 DATABASE = "everyday_bench"
 EXECUTIONS_MIN = 10
-EXECUTIONS_MAX = 1000
+# The number of executions that fill the result cache, and that are then checked for hits.
+CACHE_EXECUTIONS = 30
 # The number of rows of each kind at scale 1. Their ids start at 1.
 SIZES = {"post": 40_000, "term": 1_000, "author": 200, "option": 2_000, "host": 500, "item": 20_000, "run": 5_000}
 
@@ -71,7 +75,7 @@ def measure(connections, builds, shape, values, seconds):
     """Returns each server's median seconds for a shape, and whether the first `builds` servers agreed with the last."""
     times = [[] for _ in connections]
     agrees, deadline = True, time.monotonic() + seconds * len(connections)
-    while len(times[0]) < EXECUTIONS_MIN or (len(times[0]) < EXECUTIONS_MAX and time.monotonic() < deadline):
+    while len(times[0]) < EXECUTIONS_MIN or time.monotonic() < deadline:
         script, answers = values.fill(shape), []
         for connection, elapsed in zip(connections, times):
             spent, results = execute(connection, script)
@@ -79,6 +83,21 @@ def measure(connections, builds, shape, values, seconds):
             answers.append([sorted(map(repr, rows)) for rows in results])
         agrees &= all(answer == answers[-1] for answer in answers[:builds])
     return [statistics.median(elapsed) for elapsed in times], agrees
+
+
+def set_result_cache(connections, setting):
+    for connection in connections:
+        execute(connection, [f"SET rutile_result_cache = {setting}"])
+
+
+def hits_result_cache(connection, shape, values):
+    """Returns whether the result cache serves a shape that is repeated. Any write would invalidate its entries."""
+    if not all(statement.startswith("SELECT") for statement in shape):
+        return False
+    plans = []
+    for _ in range(CACHE_EXECUTIONS):
+        plans += execute(connection, [f"EXPLAIN ANALYZE {statement}" for statement in values.fill(shape)])[1]
+    return re.search("cache hits:[1-9]", repr(plans)) is not None
 
 
 def main():
@@ -103,11 +122,18 @@ def main():
     report("Everyday statements, loading the tables", "ms", [execute(connection, schema)[0] * 1e3 for connection in connections])
 
     rows, wrong, values = [], [], Values(sizes)
+    builds = connections[: args.builds]
     for name, shape in read_shapes(here / "shapes.sql").items():
         if re.search(args.shapes, name):
+            set_result_cache(builds, "OFF")
             medians, agrees = measure(connections, args.builds, shape, values, args.seconds)
             rows.append([median * 1e6 for median in medians])
             report(name, "µs", rows[-1])
+            set_result_cache(builds, "ON")
+            if hits_result_cache(builds[0], shape, values):
+                medians, cache_agrees = measure(connections, args.builds, shape, values, args.seconds)
+                report(f"{name}, with the result cache", "µs", [median * 1e6 for median in medians])
+                agrees &= cache_agrees
             if not agrees:
                 wrong.append(name)
 
