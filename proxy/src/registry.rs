@@ -26,7 +26,7 @@ const DESERTION_DELAY: Duration = Duration::from_secs(2);
 pub enum Order {
     /// Move to this server as soon as that loses nothing.
     Move(Arc<Server>),
-    /// Its server is cut off: leave it as soon as the session can be resumed.
+    /// The session's server has lost contact with the cluster: leave it as soon as the session can be resumed.
     Desert,
     /// The lease on its server has ended: leave it now.
     Abandon,

@@ -341,7 +341,8 @@ impl Session {
         self.has_run_command = false;
         let resumption = self.ledger.resumption(Ending::Orderly);
         assert!(resumption.is_some(), "an idle session that is not pinned can be resumed");
-        // The old server must not count meanwhile, or further sessions would be told to leave it.
+        // During the move, this session must not count towards the load of the old server. Otherwise more
+        // sessions would be moved away from that server.
         let vacancy = Vacancy::new(self.server());
         let opened = Link::open(target, self.handle.client, resumption.as_ref(), MOVE_TIMEOUT).await;
         drop(vacancy);

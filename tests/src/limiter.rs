@@ -23,7 +23,7 @@ use std::thread::ThreadId;
 /// The environment variable that `scripts/test-runner.py` sets. That script times the tests.
 pub const TEST_RUNNER: &str = "RUTILE_TEST_RUNNER";
 
-/// How many slots a test takes.
+/// The number of slots that a test takes.
 #[derive(Clone, Copy, Debug)]
 pub enum Weight {
     /// A playground that mostly waits.

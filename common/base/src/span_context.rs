@@ -42,7 +42,7 @@ impl SpanContext {
     }
 }
 
-/// What a task knows of the trace of its running statement.
+/// The tracing state of the statement that a task is running.
 pub(crate) struct StatementTrace {
     pub(crate) statement: SpanContext,
     /// The number of children that the statement has asked for, including those beyond the limit.

@@ -95,7 +95,8 @@ pub struct Finding {
     pub fails_ready: bool,
     /// Whether the reporting process does not count towards a majority.
     pub disqualifies: bool,
-    /// Whether it describes the cluster. If several processes report its check, only one of them is shown.
+    /// Whether the problem concerns the whole cluster. It is then shown once, even if several processes
+    /// report the same check.
     pub is_cluster_wide: bool,
 }
 

@@ -76,6 +76,6 @@ pub struct MemberProgress {
     /// The id and the store of its node, unless it belongs to none or that has been removed.
     pub node: Option<(u64, StoreId)>,
     pub is_voter: bool,
-    /// Whether it has failed to acknowledge a new entry in time.
+    /// Whether the member has failed to acknowledge a new entry in time.
     pub is_behind: bool,
 }

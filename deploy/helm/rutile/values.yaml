@@ -70,7 +70,7 @@ certificates:
   clusterDomain: cluster.local
 
 # Who may connect, besides the chart's own pods. Each list is the `from` of a NetworkPolicy rule, but an empty list
-# admits nobody.
+# allows no connections.
 networkPolicy:
   enabled: true
   # The MySQL port of the nodes and of the proxy. The default admits the pods of this namespace.

@@ -1,4 +1,4 @@
-//! What a server tells `rutile bug-report` about itself: its recent log, its settings and its global variables.
+//! The data that a server provides to `rutile bug-report`: its recent log, settings and global variables.
 //!
 //! Invariant: secrets and row data do not leave the process this way. Nothing here searches for them. Instead,
 //! every text is withheld unless it is known to be harmless, so a new log field, configuration key or variable

@@ -5,7 +5,7 @@
 //! any time that it can reach, and the ordinary privilege checks suffice for the past too.
 //!
 //! For example, a row is deleted at version 10, and the account is granted SELECT on the table by version 11.
-//! Its horizon is then 11, so no `AS OF` query, clone, reversal or flashback can show it the row.
+//! The account's horizon is then 11, so no `AS OF` query, clone, reversal or flashback can show it the row.
 
 use std::collections::{BTreeMap, BTreeSet};
 

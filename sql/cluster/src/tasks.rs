@@ -85,7 +85,7 @@ impl TaskAssignment {
     }
 }
 
-/// How long a server may miss its renewals before its job moves.
+/// The time for which a server may miss its renewals before another server takes over its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailoverDelay {
     /// Until the server is unresponsive, which takes 2 s.

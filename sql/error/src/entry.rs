@@ -1,6 +1,6 @@
 //! The entries of the table of errors as data, from which the error reference is generated.
 
-/// What an application can do about a transient error.
+/// The action that an application can take after a transient error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retry {
     /// Roll back, and run the whole transaction again.

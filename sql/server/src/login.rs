@@ -70,7 +70,7 @@ pub struct Caller {
     pub is_forwarded: bool,
 }
 
-/// Who has answered the greeting.
+/// The peer that has answered the server's handshake packet.
 pub enum Greeted {
     Client(LoggedIn),
     Proxy(Caller),

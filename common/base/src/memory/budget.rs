@@ -233,8 +233,8 @@ impl MemoryTracker {
         smallest.map_or(usize::MAX, |limit| (limit / 32).clamp(4 << 20, 64 << 20)).min(self.quota_bytes)
     }
 
-    /// Returns how much of the shared part of the budgets nobody uses, or 0 if the process is short of
-    /// memory. Buffers that only speed work up take a small fraction of it, so that any number of them fit.
+    /// Returns the number of unused bytes in the shared part of the budgets, or 0 if the process is short
+    /// of memory. Buffers that only speed work up take a small fraction of it, so that any number of them fit.
     #[must_use]
     pub fn spare_bytes(&self) -> usize {
         if super::pressure() >= Pressure::Spill {

@@ -76,7 +76,8 @@ step() {
     elif [ "$(field metadata.labels.controller-revision-hash "$pod")" = "$revision" ]; then
       continue
     elif is_stopped "$pod"; then
-      # It serves nobody. This also repairs a cluster that cannot answer because none of its pods starts.
+      # A stopped pod serves no clients, so it can be replaced at once.
+      # This also repairs a cluster that cannot answer because none of its pods starts.
       delete "$name" "$(field metadata.uid "$pod")" && echo "Replacing $name, which is not running."
       return
     elif [ "$is_next_ready" != false ]; then

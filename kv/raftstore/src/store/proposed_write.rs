@@ -1,9 +1,9 @@
 //! A write between its proposal and its outcome.
 //!
-//! Its proposer holds latches and in-flight locks, which keep readers from passing it. When the outcome is
-//! unknown they are released, although the next leader may apply the entry. From then on, this peer must not
-//! pass for the leader of that term. A thread that has failed or stopped cannot publish that, so the callback
-//! records it.
+//! The proposer of a write holds latches and in-flight locks, which make readers wait for the write. When the
+//! outcome is unknown they are released, although the next leader may apply the entry. From then on, this peer
+//! must not be treated as the leader of that term. A thread that has failed or stopped cannot publish the loss
+//! of leadership, so the write's callback records it.
 //!
 //! The proposer releases its locks only after the callback has been called or dropped, and thus after the
 //! term is abandoned. A reader looks at the locks first, and then validates its request or asks for the

@@ -95,7 +95,7 @@ async fn write_without_a_key_lock_fails_if_its_range_lock_is_lost() {
         assert!(matches!(result, Err(Error::LockLost { .. })), "{result:?}");
     }
     holder.rollback().await.unwrap();
-    // The prepare locks the row anew, so only the validation of the range can notice the change.
+    // The prepare locks the row again, so only the validation of the range can notice the change.
     let prepared = branch.prepare(b"a-primary").await.unwrap().0.unwrap();
     let result = prepared.make_permanent().await;
     assert!(matches!(result, Err(Error::LockLost { .. })), "{result:?}");

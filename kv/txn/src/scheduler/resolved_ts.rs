@@ -210,7 +210,8 @@ struct Candidate {
     resolved: Timestamp,
     /// Whether the region is known to have no prewrite locks at the applied index of `state`.
     is_idle: bool,
-    /// Whether it may become quiet in this round. A lease is not enough for that, because it expires.
+    /// Whether the region may become quiet in this round. A leader lease is not enough for that, because a
+    /// lease expires.
     needs_witnesses: bool,
 }
 

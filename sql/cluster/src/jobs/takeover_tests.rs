@@ -37,7 +37,7 @@ impl<const IS_EPOCH: bool> FencedRecord for Record<IS_EPOCH> {
     }
 }
 
-/// How a server appears in the registry. Only a responsive server polls, claims and writes.
+/// The state of a server in the registry. Only a responsive server polls, claims and writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Health {
     Responsive,

@@ -358,7 +358,7 @@ impl PrivilegeChecker<'_> {
     }
 
     /// FLASHBACK needs the privileges to drop and create the object, and to read and insert all its rows.
-    /// What the object's programs and foreign keys need is checked once they are known.
+    /// The privileges for the object's stored programs and foreign keys are checked once these are known.
     fn recycle_bin(&self, statement: &RecycleBin) -> Result<()> {
         use Privileges as P;
         let (object, required, to) = match statement {

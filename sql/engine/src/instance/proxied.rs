@@ -35,7 +35,7 @@ pub struct StateEntry {
     pub value: Option<Vec<u8>>,
 }
 
-/// What a proxy must know before a command has a lasting effect.
+/// The notice that a proxy must receive before a command has a lasting effect.
 pub enum Permit {
     /// No other server could find out whether the command has taken effect.
     Unrecoverable,
@@ -48,7 +48,7 @@ pub enum Permit {
     },
 }
 
-/// The answer of a proxy that was told never to resume a session.
+/// A proxy's response to the request never to resume a session on another server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pinning {
     Acknowledged,

@@ -96,7 +96,7 @@ pub struct JobStatus {
     pub seconds_left: Option<u64>,
     /// Milliseconds since the Unix epoch.
     pub started_ms: Option<u64>,
-    /// What the job does, and how far it has come.
+    /// A description of the job's work and progress.
     pub details: String,
     pub error: Option<String>,
 }

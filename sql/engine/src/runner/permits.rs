@@ -23,7 +23,7 @@ use super::checkpoint::{Delta, EntrySizes, FrameState, to_json};
 use crate::instance::proxied::{Permit, ProxyLink, StateEntry};
 use crate::transaction::TransactionState;
 
-/// What a session knows of its proxy.
+/// A session's link to its proxy, and the state that the proxy has been notified of.
 pub struct Continuity {
     link: Arc<dyn ProxyLink>,
     /// Whether the proxy would send the running command again, or have its commit looked up.

@@ -25,14 +25,14 @@ use crate::runner::checkpoint::{
 use crate::runner::permits::{CommitRecord, CommitResult};
 use crate::transaction::OpenTransaction;
 
-/// What a session would lose if it moved now.
+/// Whether a session can move to another server now, and what it would lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mobility {
-    /// Nothing.
+    /// The session would lose nothing.
     Free,
-    /// Its transaction.
+    /// The session would lose its open transaction.
     InTransaction,
-    /// Something whose loss cannot be reported, so it must not move.
+    /// The session has state whose loss cannot be reported to the client, so it must not move.
     Pinned,
 }
 

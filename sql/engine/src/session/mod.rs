@@ -88,7 +88,7 @@ pub struct Session {
     permit: Option<Permit>,
     /// The catalog version at which the session last compared its `system_time_zone` with the cluster's.
     system_zone_version: i64,
-    /// What the session's proxy holds, if it has one.
+    /// The copy of the session's state that its proxy holds, if the session has a proxy.
     saved: checkpoint::SavedSession,
     /// Whether a proxied session has changed its own password, until its login record has the new one.
     has_changed_password: bool,

@@ -241,7 +241,7 @@ pub struct OpenTransaction {
     is_lost: bool,
 }
 
-/// What another server needs to know of a session's transaction.
+/// The transaction state that another server needs to resume a session.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SavedTransaction {

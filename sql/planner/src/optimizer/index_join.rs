@@ -133,7 +133,7 @@ pub fn choose<'p>(
 /// Finds the best way to look up rows with the columns of `schema` in `inner`.
 pub fn find_lookup(schema: &Schema, inner: &LogicalPlan, conditions: &[Expr]) -> Option<LookupPath> {
     let lookup = RouteSearch { steps_left: ROUTE_STEPS_MAX }.start(schema, inner, conditions)?;
-    // A row that several batches look up would be computed anew each time.
+    // A row that several batches look up would be computed again for each of them.
     (matches!(lookup.route, Route::Table(_)) || !is_volatile(inner)).then_some(lookup)
 }
 

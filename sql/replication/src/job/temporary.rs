@@ -21,7 +21,7 @@ use crate::binlog::uses::qualified;
 use crate::scope::Scope;
 use crate::source::Flavor;
 
-/// What the log says about the tables of a schema change.
+/// Whether the tables of a schema change are temporary, as far as the binary log shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
     Ordinary,
@@ -92,7 +92,7 @@ impl TemporaryTables {
 pub enum Treatment {
     Apply,
     Skip,
-    /// Its tables must be copied again.
+    /// The changed tables must be copied again.
     Recopy,
 }
 

@@ -39,13 +39,14 @@ pub(crate) fn refused(reason: &str) -> Error {
     Error::ProxyRefused { reason: reason.to_owned() }
 }
 
-/// What the proxy has sent.
+/// The data received from the proxy.
 #[derive(Default)]
 struct Inbox {
     /// The input that has not been read.
     input: BytesMut,
-    /// The offset of `input`, and the last offset that the proxy has been told.
+    /// The offset of `input` in the stream.
     read: u64,
+    /// The last offset that was reported to the proxy.
     reported: u64,
     has_input_ended: bool,
     grants: u64,

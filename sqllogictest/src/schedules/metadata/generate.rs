@@ -61,8 +61,8 @@ struct Session {
     /// The statements that release its other locks.
     releases: Vec<String>,
     handler: Option<&'static str>,
-    /// Whether it takes the backup lock, or else table locks. In MySQL 9.7, releasing table locks also
-    /// releases the backup lock.
+    /// Whether the session takes the backup lock instead of table locks. In MySQL 9.7, releasing table locks
+    /// also releases the backup lock.
     takes_backup_lock: Option<bool>,
 }
 

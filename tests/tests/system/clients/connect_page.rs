@@ -22,8 +22,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
 
-/// What the programs print before another attempt, and in the error for an unknown outcome.
+/// The text that the programs print before another attempt.
 const RETRYING: &str = "Retrying after";
+/// The text of the programs' error for an unknown outcome.
 const UNKNOWN_OUTCOME: &str = "outcome of the commit is unknown";
 /// The label of the URL without TLS.
 const PLAIN_URL: &str = "Playground or proxy";

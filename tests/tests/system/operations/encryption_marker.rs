@@ -1,5 +1,5 @@
 //! Encryption at rest: a marker is written through every path to the disk, and searched for in every file.
-//! The same clusters then serve for the statements that concern encryption.
+//! The statements that concern encryption are then tested on the same clusters.
 
 use std::collections::BTreeSet;
 use std::fs;

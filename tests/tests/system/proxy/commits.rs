@@ -1,5 +1,5 @@
 //! An enumeration of faults at each step of each commit path. A statement takes effect at most once, and its client
-//! is never told a wrong outcome.
+//! never receives a wrong outcome.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use super::{ER_LOCK_DEADLOCK, Outcome, number, row, run};
 /// The number of rows of `t`. So many keys in two regions need a two-phase commit.
 const ROWS: i64 = 300;
 
-/// What a client may learn if its link breaks once.
+/// The outcomes that a client may receive if its link breaks once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Promise {
     /// The command succeeds.
@@ -105,7 +105,7 @@ struct Bench {
     sum: i64,
 }
 
-/// What a client has got for the command of a path.
+/// The response that a client has received to the command of a commit path.
 struct Answer {
     outcome: Outcome,
     affected_rows: u64,
@@ -150,7 +150,7 @@ impl Bench {
         Ok(conn)
     }
 
-    /// Compares the data and the session with what the client was told.
+    /// Compares the data and the session with the response that the client received.
     async fn check(
         &mut self,
         mut conn: Conn,

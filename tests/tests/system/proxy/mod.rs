@@ -14,7 +14,7 @@ use rutile_tests::wait::TIMEOUT;
 /// The error for a transaction that was lost with its node.
 const ER_LOCK_DEADLOCK: u16 = 1213;
 
-/// What a client learns about a command.
+/// The outcome of a command, as its client sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     Success,

@@ -37,13 +37,13 @@ enum Fault {
     Restart,
     Kill,
     Pause,
-    /// The node reaches nobody.
+    /// The node can reach neither the other nodes nor the proxy.
     Isolate,
     CutFromCluster,
     CutFromProxy,
 }
 
-/// What a client was told that it has committed.
+/// The writes whose commits were acknowledged to a client.
 #[derive(Default)]
 struct Acknowledged {
     increments: i64,

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 /// needs on its next server.
 const LATENESS: Duration = Duration::from_millis(50);
 
-/// What happens to a frame. The proxy sees its link break in each case.
+/// The fault that is applied to a frame. The proxy sees its link break in each case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// The frame is lost, and the server sees the link break too.

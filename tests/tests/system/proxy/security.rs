@@ -1,4 +1,4 @@
-//! Who may act as a proxy, and that resuming a session grants no more than logging in again.
+//! Only authorized peers can act as a proxy, and resuming a session grants no more than logging in again.
 
 use std::net::SocketAddr;
 

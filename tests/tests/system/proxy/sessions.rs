@@ -1,4 +1,4 @@
-//! What a session keeps when its link breaks, and what closes it instead.
+//! The state that a session keeps when its link breaks, and the state that makes the proxy close it instead.
 
 use std::time::Duration;
 

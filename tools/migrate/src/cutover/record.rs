@@ -57,7 +57,8 @@ pub struct Record {
     pub start: Option<BinlogPosition>,
     /// The statements that give the source's events the status that they had in the cluster.
     pub events: Vec<String>,
-    /// How the accounts differed at the cutover to the cluster, if the way back leaves out their changes.
+    /// The differences between the accounts of both sides at the cutover to the cluster. They are recorded
+    /// only if replication back to the source leaves out changes of accounts.
     pub account_differences: Option<AccountDifferences>,
 }
 

@@ -31,7 +31,7 @@ struct Revoke {
     statement: String,
 }
 
-/// What the accounts of one side may do in the followed databases.
+/// The privileges that the accounts of the source or the cluster have in the replicated databases.
 #[derive(Default)]
 struct Access {
     /// The quoted accounts, by their spelling as a `GRANTEE` of `information_schema`.

@@ -194,7 +194,7 @@ pub struct Usage {
 }
 
 /// The source's views, functions and tables, by their names in lower case. Objects of the same name in
-/// different databases are not told apart, which can only set more statements aside.
+/// different databases are not distinguished. At worst, more statements are skipped than necessary.
 #[derive(Default)]
 pub struct Objects {
     stored_functions: HashSet<String>,

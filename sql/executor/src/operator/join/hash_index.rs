@@ -21,7 +21,7 @@ const DIRECT_BUCKETS_PER_ROW_MAX: u64 = 4;
 /// The bucket of a key that can match no row. No index has that many buckets.
 const NO_BUCKET: u64 = u64::MAX;
 
-/// How the bucket of a key is found.
+/// The method by which a key is mapped to its bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Addressing {
     /// All rows are in one bucket.

@@ -43,7 +43,7 @@ pub(crate) struct RecursionState {
 
 /// One operand of a UNION.
 struct UnionBranch<'q> {
-    /// Whether it is combined with the preceding operands by UNION DISTINCT.
+    /// Whether this operand is combined with the preceding operands by UNION DISTINCT.
     distinct: bool,
     body: &'q ast::SetExpr,
 }
