@@ -7,8 +7,6 @@ use crate::ast::{
     AlterAction, GroupAction, GroupOption, KeyKind, ReplicaStatement, ShowTarget, SourceOption, Statement,
     TableConstraint,
 };
-use crate::lexer::{Tok, tokenize};
-use crate::options::ParseOptions;
 
 const OPENING: &[u8] = b"/*T![";
 /// Bounds the search for the end of the list of names.
@@ -83,29 +81,6 @@ fn is_vector_index(constraint: &TableConstraint) -> bool {
 }
 
 impl Statement {
-    /// Returns whether this statement, whose source is `text`, has a keyword with MASTER or SLAVE. MySQL 8.4
-    /// has removed these, and their replacements are missing from earlier versions.
-    pub(crate) fn has_removed_keyword(&self, text: &[u8], options: ParseOptions) -> bool {
-        use ShowTarget as T;
-        let concerns_replication = match self {
-            Statement::Binlog(_) => true,
-            Statement::Replica(replica) => !matches!(**replica, ReplicaStatement::ChangeFilter(_)),
-            Statement::Show(show) => matches!(
-                show.target,
-                T::BinaryLogs | T::BinaryLogStatus | T::Replicas | T::ReplicaStatus { .. }
-            ),
-            _ => false,
-        };
-        // The expression after BEFORE may contain any name.
-        concerns_replication
-            && tokenize(text, options)
-                .filter(|token| token.kind == Tok::Word)
-                .map(|token| &text[token.start..token.end])
-                .take_while(|word| !word.eq_ignore_ascii_case(b"BEFORE"))
-                .flat_map(|word| word.split(|byte| *byte == b'_'))
-                .any(|part| part.eq_ignore_ascii_case(b"MASTER") || part.eq_ignore_ascii_case(b"SLAVE"))
-    }
-
     /// Returns whether MySQL lacks this kind of statement, or a clause that a stored program cannot do
     /// without. For example, later statements may name a VECTOR index, and the outcome of `IF EXISTS` is not
     /// known before the program runs.

@@ -6,12 +6,13 @@ use rutile_error::{Error, Result};
 
 use super::builder::{Declarations, Label};
 use crate::ast::{
-    BodyKind, ConditionValue, Expr, Fragment, Handler, HandlerScope, Literal, Operation, Statement, Variable,
-    VariableKind,
+    BodyKind, ConditionValue, Expr, Fragment, Handler, HandlerScope, Literal, Operation, ReplicaStatement,
+    ShowTarget, Statement, Variable, VariableKind,
 };
 use crate::extension::Extension;
 use crate::grammar::cursor::Parser;
-use crate::lexer::Tok;
+use crate::lexer::{Tok, tokenize};
+use crate::options::ParseOptions;
 
 /// The kinds of declarations, in the order that a block must have them in.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,7 +98,7 @@ impl Parser<'_> {
         let builder = self.builder();
         let Fragment { statement, text, .. } = &builder.program.fragments[fragment];
         statement.check_allowed_in(builder.kind)?;
-        if statement.is_extension() || statement.has_removed_keyword(text.as_bytes(), options) {
+        if statement.is_extension() || has_removed_keyword(statement, text.as_bytes(), options) {
             self.extensions.statements.push(start..self.prev_end);
             // The comment also holds the start of the branch that MySQL takes.
             if self.is(Tok::Semicolon) && self.next_is("ELSE") {
@@ -452,4 +453,26 @@ impl Parser<'_> {
         }
         Ok(slot)
     }
+}
+
+/// Returns whether a statement, whose source is `text`, has a keyword with MASTER or SLAVE. MySQL 8.4
+/// has removed these, and their replacements are missing from earlier versions.
+fn has_removed_keyword(statement: &Statement, text: &[u8], options: ParseOptions) -> bool {
+    use ShowTarget as T;
+    let concerns_replication = match statement {
+        Statement::Binlog(_) => true,
+        Statement::Replica(replica) => !matches!(**replica, ReplicaStatement::ChangeFilter(_)),
+        Statement::Show(show) => {
+            matches!(show.target, T::BinaryLogs | T::BinaryLogStatus | T::Replicas | T::ReplicaStatus { .. })
+        }
+        _ => false,
+    };
+    // The expression after BEFORE may contain any name.
+    concerns_replication
+        && tokenize(text, options)
+            .filter(|token| token.kind == Tok::Word)
+            .map(|token| &text[token.start..token.end])
+            .take_while(|word| !word.eq_ignore_ascii_case(b"BEFORE"))
+            .flat_map(|word| word.split(|byte| *byte == b'_'))
+            .any(|part| part.eq_ignore_ascii_case(b"MASTER") || part.eq_ignore_ascii_case(b"SLAVE"))
 }
