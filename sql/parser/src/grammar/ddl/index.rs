@@ -59,7 +59,9 @@ impl Parser<'_> {
         let has_types = !matches!(kind, KeyKind::Fulltext | KeyKind::Spatial);
         let is_given = has_types && self.eat_any(&["USING", "TYPE"]).is_some();
         if is_given {
-            options.using = Some(self.upper_word()?);
+            let is_hnsw = kind == KeyKind::Vector && self.eat_kw("HNSW");
+            let using = if is_hnsw { Some("HNSW") } else { self.eat_any(&["BTREE", "HASH", "RTREE"]) };
+            options.using = Some(using.ok_or_else(|| self.error())?.to_owned());
         }
         Ok(is_given)
     }
