@@ -6,9 +6,9 @@
 //! granted merely for reaching a port: neither the endpoints that would need a certificate in a cluster with
 //! TLS, nor the accounts without a password.
 //!
-//! Other clients may use any name. They are told from browsers by what a page cannot change. `User-Agent` is
-//! of no use for that, because a script can set it, and neither are `Origin` and `Sec-Fetch-Site`, which are
-//! absent from a page's `GET` to its own `http` origin.
+//! Other clients may use any name. A browser is recognized by headers that a page cannot change. `User-Agent`
+//! does not qualify, because a script can set it. Neither do `Origin` and `Sec-Fetch-Site`, which are absent
+//! from a page's `GET` to its own `http` origin.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
