@@ -331,10 +331,17 @@ async fn challenge(
     let access_denied = |auth_data: &[u8]| Error::AccessDenied {
         user: response.user.clone(),
         host: host.to_owned(),
-        using_password: if auth_data.is_empty() || auth_data == [0] { "NO" } else { "YES" },
+        using_password: if is_empty(auth_data) { "NO" } else { "YES" },
     };
     if shared.instance.config.skip_grant_tables {
-        return without_grant_tables(host).ok_or_else(|| access_denied(&response.auth).into());
+        let root = without_grant_tables(host).ok_or_else(|| access_denied(&response.auth))?;
+        // A client that has sent a password with this plugin awaits a verdict before the OK packet.
+        if response.plugin.as_deref() == Some(AuthPlugin::CachingSha2Password.name())
+            && !is_empty(&response.auth)
+        {
+            io.write(&FAST_AUTH_SUCCESS);
+        }
+        return Ok(root);
     }
     let schema = shared.instance.catalog.snapshot();
     let accounts = schema.accounts();
@@ -355,7 +362,6 @@ async fn challenge(
     };
     let account = matched.cloned().unwrap_or_else(|| Arc::new(unknown()));
     let client_plugin = response.plugin.as_deref().unwrap_or("mysql_native_password");
-    let is_empty = |auth: &[u8]| auth.is_empty() || auth == [0];
     // A client that starts with a plugin other than the announced plugin sends no data, and awaits a new
     // challenge.
     let awaits_challenge =
@@ -388,6 +394,11 @@ async fn challenge(
     shared.instance.failed_logins.record(&account.name, host, verified.is_some()).await?;
     let password_hash = verified.ok_or_else(|| access_denied(&auth_data))?;
     Ok(admit(shared, account, password_hash, response, host, io, Arrival::Login)?)
+}
+
+/// Returns whether a client's authentication data stands for the empty password.
+fn is_empty(auth_data: &[u8]) -> bool {
+    matches!(auth_data, [] | [0])
 }
 
 /// Admits a client under `skip-grant-tables`. A password does not help other clients, because this mode checks no
@@ -481,7 +492,7 @@ async fn verify_password(
     auth_data: &Bytes,
 ) -> Result<Option<Vec<u8>>, ExchangeError> {
     if account.auth.is_empty() {
-        return Ok((auth_data.is_empty() || auth_data[..] == [0]).then(Vec::new));
+        return Ok(is_empty(auth_data).then(Vec::new));
     }
     match account.plugin {
         AuthPlugin::NativePassword => {
@@ -512,7 +523,7 @@ async fn verify_caching_sha2(
     nonce: &[u8; NONCE_BYTES],
     auth_data: &Bytes,
 ) -> Result<Option<Vec<u8>>, ExchangeError> {
-    if auth_data.is_empty() || auth_data[..] == [0] {
+    if is_empty(auth_data) {
         return Ok(None);
     }
     let is_cached = |stored: &&Vec<u8>| shared.auth.verify_cached(stored, nonce, auth_data) == Some(true);

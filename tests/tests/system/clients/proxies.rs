@@ -125,6 +125,18 @@ fn skip_grant_tables_admits_only_loopback_clients_and_runs_no_events() -> Result
         ensure!(client.run(sql)?[0][0] == 0, "{sql}");
     }
     ensure!(client.run("SELECT COUNT(*) FROM test.t")?[2][1..] == *b"0", "the event has run");
+    // A client may send a password, such as the lost one that is still in its option file.
+    for plugin in ["caching_sha2_password", "mysql_native_password"] {
+        for password in ["", "lost"] {
+            tools::run(
+                Command::new("mysql")
+                    .args(["--no-defaults", "-h127.0.0.1", "-uroot", "-e", "DO 1"])
+                    .arg(format!("--port={}", db.ports.sql))
+                    .arg(format!("--default-auth={plugin}"))
+                    .arg(format!("--password={password}")),
+            )?;
+        }
+    }
     let url = format!("http://127.0.0.1:{}/vitals", db.ports.pd);
     wait_until("the mode is reported", || {
         Ok(tools::run(Command::new("curl").args(["-fsS", "--noproxy", "*"]).arg(&url))?
