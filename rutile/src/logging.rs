@@ -12,6 +12,7 @@ use rutile_base::stderr::{self, QueuedStderr};
 use tracing::field::{Field, Visit};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::{DefaultFields, FmtSpan, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -30,9 +31,7 @@ const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Fails with `Config` if the filter is invalid.
 pub fn init(level: &str) -> Result<()> {
     let text = std::env::var("RUTILE_LOG").unwrap_or_else(|_| level.to_string());
-    // With a plain level, silence raft-engine's messages about what it repairs or retries on its own.
-    let text = if text.contains([',', '=']) { text } else { format!("{text},raft_engine=error") };
-    let filter = EnvFilter::try_new(&text)
+    let filter = EnvFilter::try_new(directives(&text))
         .map_err(|e| Error::Config(format!("log level \"{text}\" is not valid: {e}")))?;
     let result = tracing_subscriber::fmt()
         .fmt_fields(Fields)
@@ -49,6 +48,17 @@ pub fn init(level: &str) -> Result<()> {
         std::panic::set_hook(Box::new(log_panic));
     }
     Ok(())
+}
+
+/// Returns the filter that a level stands for, and any other filter as it is.
+///
+/// A level leaves out raft-engine's messages about what it repairs or retries on its own. It also leaves out the
+/// libraries' debug messages, which describe every network frame and would displace Rutile's own.
+fn directives(level: &str) -> String {
+    match level.parse::<LevelFilter>() {
+        Ok(level) => format!("{},rutile={level},raft_engine=error", level.min(LevelFilter::INFO)),
+        Err(_) => level.to_owned(),
+    }
 }
 
 /// Formats the fields of events and spans.
@@ -119,6 +129,26 @@ fn log_panic(info: &PanicHookInfo<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn verbose_levels_apply_only_to_rutile() {
+        // Whether the debug messages of Rutile and of a library, and the library's warnings, are logged.
+        let enabled = |level: &str| {
+            let subscriber = tracing_subscriber::registry().with(EnvFilter::new(directives(level)));
+            tracing::subscriber::with_default(subscriber, || {
+                [
+                    tracing::enabled!(target: "rutile_pd::server", tracing::Level::DEBUG),
+                    tracing::enabled!(target: "h2::codec", tracing::Level::DEBUG),
+                    tracing::enabled!(target: "h2::codec", tracing::Level::WARN),
+                ]
+            })
+        };
+        assert_eq!(enabled("error"), [false, false, false]);
+        assert_eq!(enabled("info"), [false, false, true]);
+        assert_eq!(enabled("debug"), [true, false, true]);
+        assert_eq!(enabled("trace"), [true, false, true]);
+        assert_eq!(enabled("info,h2=debug"), [false, true, true]);
+    }
 
     #[test]
     fn fields_and_messages_of_libraries_are_redacted() {
