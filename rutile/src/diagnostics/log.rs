@@ -30,6 +30,7 @@ const SHOWN_FIELDS: &[&str] = &[
     "address",
     "learners",
     "peer_id",
+    "peers",
     "region_id",
     "release",
     "safe_point",
