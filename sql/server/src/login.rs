@@ -333,13 +333,19 @@ async fn challenge(
         host: host.to_owned(),
         using_password: if is_empty(auth_data) { "NO" } else { "YES" },
     };
+    let client_plugin = AuthPlugin::from_name(plugin_name(response)).ok();
     if shared.instance.config.skip_grant_tables {
         let root = without_grant_tables(host).ok_or_else(|| access_denied(&response.auth))?;
-        // A client that has sent a password with this plugin awaits a verdict before the OK packet.
-        if response.plugin.as_deref() == Some(AuthPlugin::CachingSha2Password.name())
-            && !is_empty(&response.auth)
-        {
-            io.write(&FAST_AUTH_SUCCESS);
+        let plugin = client_plugin.unwrap_or(AuthPlugin::CachingSha2Password);
+        let (nonce, auth_data) = read_auth_data(io, response, plugin, nonce).await?;
+        // Any password is accepted, but the client reads the OK packet only after its plugin's exchange.
+        match plugin {
+            _ if is_empty(&auth_data) => {}
+            AuthPlugin::NativePassword => {}
+            AuthPlugin::CachingSha2Password => io.write(&FAST_AUTH_SUCCESS),
+            AuthPlugin::Sha256Password => {
+                cleartext_password(shared, io, host, &nonce, auth_data.to_vec()).await?;
+            }
         }
         return Ok(root);
     }
@@ -361,21 +367,12 @@ async fn challenge(
         unknown
     };
     let account = matched.cloned().unwrap_or_else(|| Arc::new(unknown()));
-    let client_plugin = response.plugin.as_deref().unwrap_or("mysql_native_password");
-    // A client that starts with a plugin other than the announced plugin sends no data, and awaits a new
-    // challenge.
-    let awaits_challenge =
-        is_empty(&response.auth) && response.plugin.as_deref().is_some_and(|plugin| plugin != DEFAULT_PLUGIN);
     // Without a password, the client need not have the account's plugin.
     if account.auth.is_empty()
         && nonce.is_some()
-        && let Ok(plugin) = AuthPlugin::from_name(client_plugin)
+        && let Some(plugin) = client_plugin
     {
-        let auth_data = if awaits_challenge {
-            switch_auth_plugin(io, plugin).await?.1
-        } else {
-            Bytes::copy_from_slice(&response.auth)
-        };
+        let (_, auth_data) = read_auth_data(io, response, plugin, nonce).await?;
         shared.instance.failed_logins.record(&account.name, host, is_empty(&auth_data)).await?;
         return if is_empty(&auth_data) {
             Ok(admit(shared, &account, Vec::new(), response, host, io, Arrival::Login)?)
@@ -383,17 +380,37 @@ async fn challenge(
             Err(access_denied(&auth_data).into())
         };
     }
-    let (nonce, auth_data) = match nonce {
-        Some(nonce) if client_plugin == account.plugin.name() && !awaits_challenge => {
-            (nonce, Bytes::copy_from_slice(&response.auth))
-        }
-        _ => switch_auth_plugin(io, account.plugin).await?,
-    };
+    let (nonce, auth_data) = read_auth_data(io, response, account.plugin, nonce).await?;
     let verified = verify_password(shared, io, host, &account, &nonce, &auth_data).await?;
     let Some(account) = matched else { return Err(access_denied(&auth_data).into()) };
     shared.instance.failed_logins.record(&account.name, host, verified.is_some()).await?;
     let password_hash = verified.ok_or_else(|| access_denied(&auth_data))?;
     Ok(admit(shared, account, password_hash, response, host, io, Arrival::Login)?)
+}
+
+/// Returns the name of the plugin that a client has started with.
+fn plugin_name(response: &HandshakeResponse) -> &str {
+    response.plugin.as_deref().unwrap_or("mysql_native_password")
+}
+
+/// Returns a challenge and the client's answer to it by `plugin`. Sends a new challenge unless `response` holds
+/// such an answer to `nonce`.
+async fn read_auth_data(
+    io: &mut PacketIo,
+    response: &HandshakeResponse,
+    plugin: AuthPlugin,
+    nonce: Option<[u8; NONCE_BYTES]>,
+) -> Result<([u8; NONCE_BYTES], Bytes), ExchangeError> {
+    // A client that starts with a plugin other than the announced plugin sends no data, and awaits a new
+    // challenge.
+    let awaits_challenge =
+        is_empty(&response.auth) && response.plugin.as_deref().is_some_and(|plugin| plugin != DEFAULT_PLUGIN);
+    match nonce {
+        Some(nonce) if plugin_name(response) == plugin.name() && !awaits_challenge => {
+            Ok((nonce, Bytes::copy_from_slice(&response.auth)))
+        }
+        _ => switch_auth_plugin(io, plugin).await,
+    }
 }
 
 /// Returns whether a client's authentication data stands for the empty password.

@@ -126,7 +126,7 @@ fn skip_grant_tables_admits_only_loopback_clients_and_runs_no_events() -> Result
     }
     ensure!(client.run("SELECT COUNT(*) FROM test.t")?[2][1..] == *b"0", "the event has run");
     // A client may send a password, such as the lost one that is still in its option file.
-    for plugin in ["caching_sha2_password", "mysql_native_password"] {
+    for plugin in ["caching_sha2_password", "mysql_native_password", "sha256_password"] {
         for password in ["", "lost"] {
             tools::run(
                 Command::new("mysql")
