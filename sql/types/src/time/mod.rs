@@ -6,7 +6,6 @@
 pub mod duration;
 pub mod interval;
 pub mod parse;
-mod posix_rule;
 pub mod system_zone;
 pub mod zone;
 

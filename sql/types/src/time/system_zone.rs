@@ -5,12 +5,11 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use chrono::{Offset, TimeZone as _};
 use rutile_error::{Error, Result};
 
-use super::posix_rule::PosixRule;
 use super::zone::{Rules, TimeZone, offset_name};
 
 /// The end of the range of TIMESTAMP, in Unix seconds.
@@ -49,10 +48,7 @@ impl SystemZone {
         if let Ok(zone) = TimeZone::parse(name) {
             return Ok(SystemZone(zone.rules));
         }
-        let rule = PosixRule::parse(name).ok_or_else(|| Error::UnknownTimeZone { zone: name.to_owned() })?;
-        let offset = rule.fixed_offset().filter(|seconds| seconds % 60 == 0);
-        let fixed = offset.and_then(|seconds| TimeZone::parse(&offset_name(seconds)).ok());
-        Ok(SystemZone(fixed.map_or_else(|| Rules::Posix(Arc::new(rule)), |zone| zone.rules)))
+        Rules::posix(name).map(SystemZone).ok_or_else(|| Error::UnknownTimeZone { zone: name.to_owned() })
     }
 
     /// Returns whether two zones give TIMESTAMP values the same local times, as `GMT` and `UTC` do. They are
@@ -68,8 +64,8 @@ impl fmt::Display for SystemZone {
         match &self.0 {
             Rules::Fixed(0) => formatter.write_str("UTC"),
             Rules::Fixed(seconds) => formatter.write_str(&offset_name(*seconds)),
-            Rules::Named(tz) => formatter.write_str(tz.name()),
-            Rules::Posix(rule) => formatter.write_str(&rule.text),
+            Rules::Named(name, _) => formatter.write_str(name),
+            Rules::Posix(rule, _) => formatter.write_str(rule),
         }
     }
 }
@@ -106,7 +102,7 @@ fn identify(hints: &[&str], offset_at: impl Fn(i64) -> i32) -> SystemZone {
     if let Some(zone) = hinted.iter().find(is_exact) {
         return zone.clone();
     }
-    let known = chrono_tz::TZ_VARIANTS.iter().map(|tz| SystemZone(Rules::Named(*tz)));
+    let known = TimeZone::names().flat_map(TimeZone::parse).map(|zone| SystemZone(zone.rules));
     let candidates = closest(hinted.iter().cloned().chain([SystemZone::UTC]).chain(known), settled);
     if let Some(zone) = candidates.iter().find(|zone| hinted.contains(zone)) {
         return zone.clone();

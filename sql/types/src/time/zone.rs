@@ -1,13 +1,15 @@
 //! Time zones (`SYSTEM`, offsets such as `+05:30`, and tz database names) and conversion between UTC and
 //! local time.
+//!
+//! The tz database is the one that `jiff` compiles into the executable, never the machine's.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use chrono::{Offset, TimeZone as _};
+use jiff::Timestamp;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZoneDatabase};
 use rutile_error::{Error, Result};
 
 use super::Time;
-use super::posix_rule::PosixRule;
 use super::system_zone::SystemZone;
 
 /// Day number of 1970-01-01.
@@ -16,6 +18,15 @@ const EPOCH_DAY: i64 = 719_528;
 pub const UNIX_SECONDS_MAX: i64 = 32_536_771_199;
 
 const SYSTEM: &str = "SYSTEM";
+
+/// The sorted names of the tz database, without its placeholder for a zone that has not been configured.
+static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let mut names: Vec<String> =
+        TimeZoneDatabase::bundled().available().map(|name| name.to_string()).collect();
+    names.retain(|name| name != "Factory");
+    names.sort();
+    names
+});
 
 /// A time zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,44 +40,59 @@ pub struct TimeZone {
 pub(super) enum Rules {
     /// Seconds east of UTC.
     Fixed(i32),
-    Named(chrono_tz::Tz),
-    /// Only `SYSTEM` can have such rules.
-    Posix(Arc<PosixRule>),
+    /// A name of the tz database, and its zone.
+    Named(&'static str, jiff::tz::TimeZone),
+    /// A rule in the format of the `TZ` environment variable (POSIX.1, section 8.3), such as
+    /// `CET-1CEST,M3.5.0,M10.5.0/3`, and its zone. Only `SYSTEM` can have such rules.
+    Posix(Arc<str>, jiff::tz::TimeZone),
+}
+
+/// Returns the instant of a Unix time. The last day of 9999 is out of range, and gets the offset of the day before.
+fn instant(unix_seconds: i64) -> Timestamp {
+    Timestamp::from_second(unix_seconds).unwrap_or(if unix_seconds < 0 {
+        Timestamp::MIN
+    } else {
+        Timestamp::MAX
+    })
 }
 
 impl Rules {
+    /// Parses a POSIX rule. Its offsets must be less than a day, and a rule with daylight saving time must say
+    /// when daylight saving time starts and ends.
+    pub(super) fn posix(text: &str) -> Option<Rules> {
+        let zone = jiff::tz::TimeZone::posix(text).ok()?;
+        let first = zone.to_offset(Timestamp::UNIX_EPOCH).seconds();
+        let second = zone.following(Timestamp::UNIX_EPOCH).next().map(|change| change.offset().seconds());
+        if second.into_iter().chain([first]).any(|offset| offset.abs() >= 86_400) {
+            return None;
+        }
+        if second.is_none()
+            && first % 60 == 0
+            && let Ok(fixed) = TimeZone::parse(&offset_name(first))
+        {
+            return Some(fixed.rules);
+        }
+        Some(Rules::Posix(text.into(), zone))
+    }
+
     /// Returns the UTC offset in seconds at a Unix time.
     pub(super) fn offset_at(&self, unix_seconds: i64) -> i32 {
         match self {
             Rules::Fixed(seconds) => *seconds,
-            Rules::Named(tz) => {
-                let utc = chrono::DateTime::from_timestamp(unix_seconds, 0).unwrap_or_default().naive_utc();
-                tz.offset_from_utc_datetime(&utc).fix().local_minus_utc()
-            }
-            Rules::Posix(rule) => rule.offset_at(unix_seconds),
+            Rules::Named(_, zone) | Rules::Posix(_, zone) => zone.to_offset(instant(unix_seconds)).seconds(),
         }
     }
 
-    /// Returns the UTC offset at the first occurrence of a local time, or `None` if the time is skipped. The
-    /// first occurrence is the one with the larger offset.
+    /// Returns the UTC offset at the first occurrence of a local time, or `None` if the time is skipped.
     fn offset_of_local(&self, local_seconds: i64) -> Option<i32> {
         match self {
             Rules::Fixed(seconds) => Some(*seconds),
-            Rules::Named(tz) => {
-                let local =
-                    chrono::DateTime::from_timestamp(local_seconds, 0).unwrap_or_default().naive_utc();
-                let seconds = |offset: chrono_tz::TzOffset| offset.fix().local_minus_utc();
-                match tz.offset_from_local_datetime(&local) {
-                    chrono::LocalResult::Single(offset) => Some(seconds(offset)),
-                    chrono::LocalResult::Ambiguous(a, b) => Some(seconds(a).max(seconds(b))),
-                    chrono::LocalResult::None => None,
+            Rules::Named(_, zone) | Rules::Posix(_, zone) => {
+                match zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(instant(local_seconds))).offset() {
+                    AmbiguousOffset::Unambiguous { offset } => Some(offset.seconds()),
+                    AmbiguousOffset::Fold { before, .. } => Some(before.seconds()),
+                    AmbiguousOffset::Gap { .. } => None,
                 }
-            }
-            Rules::Posix(rule) => {
-                let nearby =
-                    [local_seconds - 86_400, local_seconds + 86_400].map(|time| rule.offset_at(time));
-                let applies = |offset: &i32| rule.offset_at(local_seconds - i64::from(*offset)) == *offset;
-                nearby.into_iter().filter(applies).max()
             }
         }
     }
@@ -136,16 +162,14 @@ impl TimeZone {
             let name = format!("{sign}{hours:02}:{minutes:02}");
             return Ok(TimeZone { name, rules: Rules::Fixed(seconds) });
         }
-        let tz = chrono_tz::TZ_VARIANTS
-            .iter()
-            .find(|tz| tz.name().eq_ignore_ascii_case(name))
-            .ok_or_else(unknown)?;
-        Ok(TimeZone { name: tz.name().to_string(), rules: Rules::Named(*tz) })
+        let name = TimeZone::names().find(|known| known.eq_ignore_ascii_case(name)).ok_or_else(unknown)?;
+        let zone = TimeZoneDatabase::bundled().get(name).map_err(|_| unknown())?;
+        Ok(TimeZone { name: name.to_owned(), rules: Rules::Named(name, zone) })
     }
 
     /// Returns the names in the tz database.
     pub fn names() -> impl Iterator<Item = &'static str> {
-        chrono_tz::TZ_VARIANTS.iter().map(|tz| tz.name())
+        NAMES.iter().map(String::as_str)
     }
 
     /// Returns the name shown by `@@time_zone`.
@@ -163,8 +187,8 @@ impl TimeZone {
     pub fn portable_name(&self) -> String {
         match &self.rules {
             Rules::Fixed(seconds) => offset_name(*seconds),
-            Rules::Named(tz) => tz.name().to_owned(),
-            Rules::Posix(_) => SYSTEM.to_owned(),
+            Rules::Named(name, _) => (*name).to_owned(),
+            Rules::Posix(..) => SYSTEM.to_owned(),
         }
     }
 
@@ -230,5 +254,34 @@ impl TimeZone {
         let offset = self.offset_at(earliest.to_micros().div_euclid(1_000_000) - (EPOCH_DAY - 1) * 86_400);
         let again = local.add_micros(-i64::from(offset) * 1_000_000);
         again.filter(|utc| self.utc_to_local(*utc) == local).unwrap_or(earliest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_zone_converts_the_ends_of_the_calendar() {
+        for name in TimeZone::names() {
+            let zone = TimeZone::parse(&name.to_lowercase()).unwrap();
+            assert_eq!(zone.name(), name);
+            for time in
+                [Time::date(1, 1, 3), Time::date(1970, 1, 3), Time::datetime(9999, 12, 31, 9, 0, 0, 0)]
+            {
+                assert_eq!(zone.utc_to_local(zone.local_to_utc(time)), time, "{name}");
+            }
+        }
+        assert!(TimeZone::parse("Factory").is_err());
+        assert!(TimeZone::parse("Etc/Unknown").is_err());
+    }
+
+    /// These zones changed their rules in 2026.
+    #[test]
+    fn rules_are_recent() {
+        let winter = TimeZone::utc().to_unix_micros(Time::date(2027, 1, 1)) / 1_000_000;
+        for (name, hours) in [("America/Vancouver", -7), ("America/Edmonton", -6), ("Africa/Casablanca", 0)] {
+            assert_eq!(TimeZone::parse(name).unwrap().offset_at(winter), hours * 3600, "{name}");
+        }
     }
 }
