@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Counts the instructions that a playground executes for each workload, and compares the counts with a baseline.
-# docs/benchmarks.md describes the method under "Instruction counts".
+# docs/internals/measurements.md describes the method under "Instruction counts".
 #   BENCH_RECORD=1        writes the baseline instead of comparing with it
 #   BENCH_BASELINE=file   names another baseline than instructions/baseline.json
 #   BENCH_PROFILES=dir    keeps a Callgrind profile of each workload

@@ -1,7 +1,7 @@
 """Counts the instructions of the work that each fast path exists for, with its switch off and on.
 
 A fast path must save a tenth in one of its cases. The paths that save round trips, waits or background work are
-not counted here; "Fast paths" in docs/benchmarks.md says how they are measured.
+not counted here; "Fast paths" in docs/internals/measurements.md says how they are measured.
 """
 
 import itertools
