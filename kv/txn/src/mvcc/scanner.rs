@@ -24,12 +24,12 @@ use super::{
     Error, LockEffect, ReadOptions, Result, STEPS_BEFORE_SEEK_MAX, lock_effect, lock_error, rc_check_ts,
 };
 
-/// Number of write records in the first and in the largest window of the lock cursor.
-fn window_records_min() -> usize {
+/// Number of written keys in the first and in the largest window of the lock cursor.
+fn window_keys_min() -> usize {
     if in_unit_tests!() { 1 } else { 32 }
 }
 
-fn window_records_max() -> usize {
+fn window_keys_max() -> usize {
     if in_unit_tests!() { 2 } else { 4096 }
 }
 
@@ -47,8 +47,8 @@ pub struct MvccScanner {
     /// The encoded bound at which the window of `lock` ends in scan order, unless it reaches the end of the
     /// range.
     window_end: Option<Vec<u8>>,
-    /// Number of write records in the next window.
-    window_records: usize,
+    /// Number of written keys in the next window.
+    window_keys: usize,
     /// Whether the scan has met a lock of a committed transaction.
     has_read_through: bool,
     started: bool,
@@ -97,7 +97,7 @@ impl MvccScanner {
             write,
             lock: None,
             window_end: None,
-            window_records: window_records_min(),
+            window_keys: window_keys_min(),
             has_read_through: false,
             started: false,
             encoded: Vec::with_capacity(64),
@@ -435,23 +435,31 @@ impl MvccScanner {
     ///
     /// A read through the locks of a committed transaction competes with their removal. Without a window,
     /// each of its pages would step through all tombstones up to the first remaining lock. Windows cost a
-    /// second pass over the write records, so they end once the scan has reached such a lock. It may then step
+    /// second pass over the written keys, so they end once the scan has reached such a lock. It may then step
     /// through one run of tombstones that it does not need, in which the next page starts with windows again.
     fn open_window(&mut self, start: &[u8]) -> Result<()> {
         self.window_end = None;
         if !self.options.access_locks.is_empty() && !self.has_read_through && self.write.valid() {
             let mut ahead = self.cursor(Cf::Write, start, None);
             let key = self.write.key();
-            let mut valid = if self.reverse { ahead.seek_for_prev(key)? } else { ahead.seek(key)? };
-            let mut records = 1;
-            while valid && records < self.window_records {
-                valid = if self.reverse { ahead.prev()? } else { ahead.next()? };
-                records += 1;
+            if self.reverse {
+                ahead.seek_for_prev(key)?;
+            } else {
+                ahead.seek(key)?;
             }
-            if valid {
-                self.window_end = Some(self.bound_after(split_ts(ahead.key())?.0));
+            let mut last_key = Vec::new();
+            for _ in 0..self.window_keys {
+                if !ahead.valid() {
+                    break;
+                }
+                last_key.clear();
+                last_key.extend_from_slice(split_ts(ahead.key())?.0);
+                skip_versions(&mut ahead, &last_key, self.reverse)?;
             }
-            self.window_records = (2 * self.window_records).min(window_records_max());
+            if ahead.valid() {
+                self.window_end = Some(self.bound_after(&last_key));
+            }
+            self.window_keys = (2 * self.window_keys).min(window_keys_max());
         }
         let mut locks = self.cursor(Cf::Lock, start, self.window_end.as_deref());
         if self.reverse {
@@ -535,7 +543,7 @@ impl MvccScanner {
 
     #[inline]
     fn is_on_key(&self, encoded: &[u8]) -> bool {
-        self.write.valid() && split_ts(self.write.key()).is_ok_and(|(k, _)| k == encoded)
+        is_on_key(&self.write, encoded)
     }
 
     /// Finds the visible version, moving from the newest version to older ones.
@@ -640,25 +648,39 @@ impl MvccScanner {
             self.write.seek_for_prev(&append_ts(encoded, Timestamp::MAX))?;
             return Ok(());
         }
-        let mut steps = 0;
-        while self.is_on_key(encoded) {
-            steps += 1;
-            match (self.reverse, steps > STEPS_BEFORE_SEEK_MAX) {
-                (false, false) => self.write.next()?,
-                (false, true) => {
-                    self.write.seek(&append_ts(encoded, Timestamp::ZERO))?;
-                    if self.is_on_key(encoded) { self.write.next()? } else { self.write.valid() }
-                }
-                (true, false) => self.write.prev()?,
-                (true, true) => self.write.seek_for_prev(&append_ts(encoded, Timestamp::MAX))?,
-            };
-        }
+        skip_versions(&mut self.write, encoded, self.reverse)?;
         // A backward scan may have moved forward past the key while seeking the version.
         if self.reverse && self.write.valid() && split_ts(self.write.key())?.0 > encoded {
             self.write.seek_for_prev(&append_ts(encoded, Timestamp::MAX))?;
         }
         Ok(())
     }
+}
+
+/// Returns whether a cursor over the `write` CF is on a version of `encoded`.
+#[inline]
+fn is_on_key(cursor: &RegionIterator, encoded: &[u8]) -> bool {
+    cursor.valid() && split_ts(cursor.key()).is_ok_and(|(key, _)| key == encoded)
+}
+
+/// Moves a cursor over the `write` CF past the remaining versions of `encoded`. The number of steps is bounded,
+/// however many versions there are.
+#[inline]
+fn skip_versions(cursor: &mut RegionIterator, encoded: &[u8], reverse: bool) -> Result<()> {
+    let mut steps = 0;
+    while is_on_key(cursor, encoded) {
+        steps += 1;
+        match (reverse, steps > STEPS_BEFORE_SEEK_MAX) {
+            (false, false) => cursor.next()?,
+            (false, true) => {
+                cursor.seek(&append_ts(encoded, Timestamp::ZERO))?;
+                if is_on_key(cursor, encoded) { cursor.next()? } else { cursor.valid() }
+            }
+            (true, false) => cursor.prev()?,
+            (true, true) => cursor.seek_for_prev(&append_ts(encoded, Timestamp::MAX))?,
+        };
+    }
+    Ok(())
 }
 
 /// The data that a scan sees on a locked key.

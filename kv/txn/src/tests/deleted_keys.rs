@@ -84,28 +84,42 @@ async fn scans_read_through_locks_between_removed_ones() {
     let s = TxnHarness::new();
     // Both ends of the range have locks on keys without versions.
     s.write(5, 6, (2..KEYS - 2).step_by(2).map(|index| put(&key(index), "old")).collect()).await;
+    // These keys have more versions than a cursor steps through.
+    for start_ts in (10..70).step_by(2) {
+        s.write(start_ts, start_ts + 1, [2, 10, 12, 26].map(|index| put(&key(index), "old")).into()).await;
+    }
     let is_deleted = |index: &usize| index % 5 == 2;
     let write =
         |index: usize| mutation(if is_deleted(&index) { Op::Del } else { Op::Put }, &key(index), "new");
-    s.prewrite(prewrite_request(10, (0..KEYS).map(write).collect())).await.unwrap();
+    s.prewrite(prewrite_request(100, (0..KEYS).map(write).collect())).await.unwrap();
     for index in (8..20).chain([24]) {
-        s.commit(10, 11, &[&key(index)]).await.unwrap();
+        s.commit(100, 101, &[&key(index)]).await.unwrap();
     }
+    let request = |start_key, end_key, reverse| ScanRequest {
+        context: Some(Context { committed_locks: vec![100], not_fill_cache: true, ..Context::default() }),
+        start_key,
+        end_key,
+        limit: 100,
+        version: 200,
+        reverse,
+        ..Default::default()
+    };
     let mut expected: Vec<String> =
         (0..KEYS).filter(|index| !is_deleted(index)).map(|index| format!("{}=new", key(index))).collect();
     for (start_key, end_key, reverse) in [(b("k"), b("l"), false), (b("l"), b("k"), true)] {
-        let context = Some(Context { committed_locks: vec![10], not_fill_cache: true, ..Context::default() });
-        let request = ScanRequest {
-            context,
-            start_key,
-            end_key,
-            limit: 100,
-            version: 20,
-            reverse,
-            ..Default::default()
-        };
-        assert_eq!(s.scan(request).await, expected, "reverse: {reverse}");
+        assert_eq!(s.scan(request(start_key, end_key, reverse)).await, expected, "reverse: {reverse}");
         expected.reverse();
+    }
+    // These scans start among the removed locks, so they need several windows to reach a remaining lock.
+    for (start_key, end_key, reverse, keys) in
+        [(b("k08"), b("l"), false, 8..KEYS), (b("k20"), b("k"), true, 0..20)]
+    {
+        let mut expected: Vec<String> =
+            keys.filter(|index| !is_deleted(index)).map(|index| format!("{}=new", key(index))).collect();
+        if reverse {
+            expected.reverse();
+        }
+        assert_eq!(s.scan(request(start_key, end_key, reverse)).await, expected, "reverse: {reverse}");
     }
 }
 
