@@ -64,8 +64,7 @@ impl fmt::Display for SystemZone {
         match &self.0 {
             Rules::Fixed(0) => formatter.write_str("UTC"),
             Rules::Fixed(seconds) => formatter.write_str(&offset_name(*seconds)),
-            Rules::Named(name, _) => formatter.write_str(name),
-            Rules::Posix(rule, _) => formatter.write_str(rule),
+            Rules::Named(zone) | Rules::Posix(zone) => formatter.write_str(&zone.text),
         }
     }
 }

@@ -40,11 +40,19 @@ pub struct TimeZone {
 pub(super) enum Rules {
     /// Seconds east of UTC.
     Fixed(i32),
-    /// A name of the tz database, and its zone.
-    Named(&'static str, jiff::tz::TimeZone),
+    /// A zone of the tz database.
+    Named(Arc<ParsedZone>),
     /// A rule in the format of the `TZ` environment variable (POSIX.1, section 8.3), such as
-    /// `CET-1CEST,M3.5.0,M10.5.0/3`, and its zone. Only `SYSTEM` can have such rules.
-    Posix(Arc<str>, jiff::tz::TimeZone),
+    /// `CET-1CEST,M3.5.0,M10.5.0/3`. Only `SYSTEM` can have such rules.
+    Posix(Arc<ParsedZone>),
+}
+
+/// A name or a POSIX rule, and the offsets that it stands for. It is shared, because every statement's context
+/// holds two zones.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ParsedZone {
+    pub(super) text: String,
+    offsets: jiff::tz::TimeZone,
 }
 
 /// Returns the instant of a Unix time. The last day of 9999 is out of range, and gets the offset of the day before.
@@ -72,14 +80,16 @@ impl Rules {
         {
             return Some(fixed.rules);
         }
-        Some(Rules::Posix(text.into(), zone))
+        Some(Rules::Posix(Arc::new(ParsedZone { text: text.to_owned(), offsets: zone })))
     }
 
     /// Returns the UTC offset in seconds at a Unix time.
     pub(super) fn offset_at(&self, unix_seconds: i64) -> i32 {
         match self {
             Rules::Fixed(seconds) => *seconds,
-            Rules::Named(_, zone) | Rules::Posix(_, zone) => zone.to_offset(instant(unix_seconds)).seconds(),
+            Rules::Named(zone) | Rules::Posix(zone) => {
+                zone.offsets.to_offset(instant(unix_seconds)).seconds()
+            }
         }
     }
 
@@ -87,8 +97,9 @@ impl Rules {
     fn offset_of_local(&self, local_seconds: i64) -> Option<i32> {
         match self {
             Rules::Fixed(seconds) => Some(*seconds),
-            Rules::Named(_, zone) | Rules::Posix(_, zone) => {
-                match zone.to_ambiguous_timestamp(Offset::UTC.to_datetime(instant(local_seconds))).offset() {
+            Rules::Named(zone) | Rules::Posix(zone) => {
+                let local = Offset::UTC.to_datetime(instant(local_seconds));
+                match zone.offsets.to_ambiguous_timestamp(local).offset() {
                     AmbiguousOffset::Unambiguous { offset } => Some(offset.seconds()),
                     AmbiguousOffset::Fold { before, .. } => Some(before.seconds()),
                     AmbiguousOffset::Gap { .. } => None,
@@ -163,8 +174,9 @@ impl TimeZone {
             return Ok(TimeZone { name, rules: Rules::Fixed(seconds) });
         }
         let name = TimeZone::names().find(|known| known.eq_ignore_ascii_case(name)).ok_or_else(unknown)?;
-        let zone = TimeZoneDatabase::bundled().get(name).map_err(|_| unknown())?;
-        Ok(TimeZone { name: name.to_owned(), rules: Rules::Named(name, zone) })
+        let offsets = TimeZoneDatabase::bundled().get(name).map_err(|_| unknown())?;
+        let rules = Rules::Named(Arc::new(ParsedZone { text: name.to_owned(), offsets }));
+        Ok(TimeZone { name: name.to_owned(), rules })
     }
 
     /// Returns the names in the tz database.
@@ -187,8 +199,8 @@ impl TimeZone {
     pub fn portable_name(&self) -> String {
         match &self.rules {
             Rules::Fixed(seconds) => offset_name(*seconds),
-            Rules::Named(name, _) => (*name).to_owned(),
-            Rules::Posix(..) => SYSTEM.to_owned(),
+            Rules::Named(zone) => zone.text.clone(),
+            Rules::Posix(_) => SYSTEM.to_owned(),
         }
     }
 
