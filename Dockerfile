@@ -16,7 +16,7 @@ WORKDIR /src
 COPY . .
 # The profile-guided build of `make dist`. Its training runs servers on the loopback interface.
 ENV CARGO_TARGET_DIR=/target
-RUN scripts/pgo-build.sh && install -D /target/dist/rutile /prefix/bin/rutile
+RUN scripts/pgo-build.sh && install -D /target/dist/rutile /prefix/bin/rutile && strip --strip-debug /prefix/bin/rutile
 
 FROM $BASE
 # CA certificates for object storage, and curl for health checks.

@@ -12,7 +12,7 @@ checks=("${@:2}")
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/package/lib.sh
 source scripts/package/lib.sh
-require ip lintian mysql skopeo systemd-nspawn umoci
+require ip lintian mysql readelf skopeo systemd-nspawn umoci
 name=rutile-$version-linux-$(uname -m)
 deb=$packages/rutile_${version}_$architecture.deb
 
@@ -51,6 +51,8 @@ check_archive() {
   in_root "$root" "/opt/$name/bin/rutile" playground --data-dir /tmp/data >"$work/server.log" 2>&1 &
   write_row
   expect_row "the executable runs where it was unpacked"
+  expect "it has a symbol table, but no debug information" .symtab \
+    "$(readelf --wide --section-headers "$root/opt/$name/bin/rutile" | grep -oE '\.(symtab|debug_info)\b')"
 
   # As in docs/start/install.md.
   in_root "$root" sh -c "cd /opt/$name && cp -R --remove-destination bin lib share /usr/local"

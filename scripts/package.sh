@@ -15,7 +15,7 @@ executable=$(realpath -m "$1") output=$(realpath -m "$2")
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/package/lib.sh
 source scripts/package/lib.sh
-require buildah cargo dpkg-shlibdeps helm patchelf python3 readelf
+require buildah cargo dpkg-shlibdeps helm patchelf python3 readelf strip
 
 level=${COMPRESSION_LEVEL:-6}
 maintainer=${PACKAGE_MAINTAINER:-The Rutile developers <maintainers@rutile.invalid>}
@@ -59,9 +59,11 @@ bundle_libraries() {
   patchelf --set-rpath '$ORIGIN/../lib/rutile' "$prefix/bin/rutile"
 }
 
-# The executable is not stripped, because profiles and backtraces take the names of functions from it.
+# The debug information would be two thirds of the file, and a CPU profile would load it. The symbol table stays,
+# because profiles and backtraces take the names of functions from it.
 stage_executable() {
   install -D "$executable" "$prefix/bin/rutile"
+  strip --strip-debug "$prefix/bin/rutile"
   unpack_base "$work/clean"
   touch "$work/libraries"
   if ! starts_on_clean_debian; then
