@@ -341,7 +341,7 @@ def secret(name):
 
 
 def spawn(task):
-    """Runs a task in the background. Its failure ends the check."""
+    """Runs a task in the background, and returns its thread. Its failure ends the check."""
 
     def run_or_exit():
         try:
@@ -350,7 +350,9 @@ def spawn(task):
             traceback.print_exc()
             os._exit(1)
 
-    threading.Thread(target=run_or_exit, daemon=True).start()
+    thread = threading.Thread(target=run_or_exit, daemon=True)
+    thread.start()
+    return thread
 
 
 class Kubelet:
@@ -373,14 +375,20 @@ class Kubelet:
             self.image += ["--perms", "0755", "--dir", Path(target).parent, "--ro-bind-try", source, target]
         for directory in ["/etc/rutile", "/var/lib", "/var/run/secrets/kubernetes.io"]:
             self.image += ["--perms", "0755", "--dir", directory]
-        spawn(self.run)
+        self.stopping = threading.Event()
+        self.thread = spawn(self.run)
+
+    def stop(self):
+        """Returns once the kubelet no longer writes to the working directory. The pods must have stopped."""
+        self.stopping.set()
+        self.thread.join()
 
     def live_pods(self):
         return [pod for pod in list(self.pods.values()) if not pod.is_gone]
 
     def run(self):
         numbers = itertools.count(1)
-        while True:
+        while not self.stopping.is_set():
             manifests = {manifest["metadata"]["uid"]: manifest for manifest in api(PODS)["items"]}
             for uid, manifest in manifests.items():
                 if uid not in self.pods:

@@ -298,6 +298,7 @@ def main():
         print(f"ok {time.monotonic() - started:4.0f} s  {step.__name__.replace('_', ' ')}")
     run("helm", "uninstall", "rutile")
     wait_for("all pods to stop", lambda: not cluster.kubelet.live_pods())
+    cluster.kubelet.stop()
     shutil.rmtree(work, ignore_errors=True)
 
 
