@@ -257,6 +257,46 @@ async fn commit_is_reported_although_its_retry_meets_a_conflict() {
     playground.shutdown().await;
 }
 
+/// The entry stands for one of a non-unique index, which only the lock on its row protects.
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_prewrite_accepts_the_versions_that_a_locking_read_has_seen() {
+    let playground = playground(|_| ()).await;
+    let direct = playground.client();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
+    // An async commit has few keys, and a two-phase commit has many.
+    for (name, entry_count) in [("one-phase", 1), ("async", 1), ("two-phase", 300)] {
+        let row = key(&format!("{name}-row"), 0);
+        let entries: Vec<Bytes> = (0..entry_count).map(|i| key(&format!("{name}-entry"), i)).collect();
+        let keys = [entries.as_slice(), std::slice::from_ref(&row)].concat();
+        if name != "one-phase" {
+            direct.split_region(&row).await.unwrap();
+        }
+        for options in [pessimistic(), autocommit(pessimistic())] {
+            let txn = client.begin(options).await.unwrap();
+            txn.get(&row).await.unwrap();
+            write(&direct, optimistic(), &keys, "earlier").await.unwrap();
+            // Reading waits until the earlier transaction has no locks left.
+            for key in &keys {
+                read(&direct, key).await;
+            }
+            txn.locker().lock_keys(vec![row.clone()], LockOptions::default()).await.unwrap();
+            keys.iter().for_each(|key| txn.put(key.clone(), "later").unwrap());
+            let held = transport.hold_next(|request| {
+                let StoreRequest::Prewrite(prewrite) = request else { return false };
+                prewrite.mutations.iter().any(|mutation| mutation.key.windows(5).any(|part| part == b"entry"))
+            });
+            let commit = spawn_commit(txn);
+            drop(held.await.unwrap());
+            let result = commit.await.unwrap();
+            assert!(result.is_ok(), "{name}: {result:?}");
+            for key in &keys {
+                assert_eq!(read(&direct, key).await.as_deref(), Some("later"), "{name}");
+            }
+        }
+    }
+    playground.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn late_prewrite_does_not_commit_a_transaction_that_has_reported_a_failure() {
     let playground = playground(|_| ()).await;

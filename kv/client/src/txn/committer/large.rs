@@ -123,11 +123,6 @@ impl Committer {
                 }
             };
             let mut committer = Committer::new(txn, owner, state, vec![primary], reads, gate);
-            if txn.mode() == TxnMode::Pessimistic {
-                // A repeated prewrite of an unlocked key must not fail on a version that the transaction has
-                // read.
-                committer.for_update_ts = committer.for_update_ts.max(state.locks.newest_commit_ts);
-            }
             committer.spans = Some(Arc::default());
             committer.progress.get_mut().spread = Spread::SeveralRequests;
             committer.base_ttl_ms = TTL_MS_MAX;

@@ -99,6 +99,8 @@ struct Committer {
     core: Arc<TxnCore>,
     start_ts: Timestamp,
     owner: LockOwner,
+    /// Zero if the transaction is optimistic. Otherwise it covers every version that a locking read has seen,
+    /// because a repeated prewrite fails on a newer version of an unlocked key, such as an index entry.
     for_update_ts: Timestamp,
     items: Vec<TxnMutation>,
     /// Set if the transaction is large, so that `items` is only its primary key or one of its chunks.
@@ -234,7 +236,11 @@ impl Committer {
 
         let primary = primary_mutation(&items, state.locks.primary(), protocol).key.clone();
         let size: usize = items.iter().map(TxnMutation::size_bytes).sum();
-        let for_update_ts = if is_pessimistic { state.for_update_ts.max(start_ts) } else { Timestamp::ZERO };
+        let for_update_ts = if is_pessimistic {
+            state.for_update_ts.max(start_ts).max(state.locks.newest_commit_ts)
+        } else {
+            Timestamp::ZERO
+        };
         Committer {
             core: txn.core().clone(),
             start_ts,
